@@ -9,7 +9,7 @@
 use bytes::Bytes;
 
 use crate::{
-    Context, Operation, State,
+    Context, Lifetime, Operation, State,
     cell::Cell,
     codec::DecodeError,
     store::{Lww, Store},
@@ -42,6 +42,11 @@ impl CausalPart {
     /// What is known.
     pub fn context(&self) -> &Context {
         self.0.context()
+    }
+
+    /// That of the whole state.
+    pub fn lifetime(&self) -> Lifetime {
+        self.0.lifetime()
     }
 
     /// What covers `other`, as the whole state does, or else can be joined with it in place of the whole state; none if that takes

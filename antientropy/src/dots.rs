@@ -303,6 +303,14 @@ impl<K: Item, S: Content> DotMap<K, S> {
         self.beyond.iter().map(|(key, more)| (key, more))
     }
 
+    /// Changes what lies under each key. A key that is left without content goes.
+    pub fn update(&mut self, mut change: impl FnMut(&K, &mut S)) {
+        self.entries.retain_mut(|(key, own)| {
+            change(key, own);
+            !own.is_empty()
+        });
+    }
+
     /// How many keys have content.
     pub fn len(&self) -> usize {
         self.entries.len()

@@ -16,6 +16,8 @@
 //!   read_view.rs   Reading    what a reader is shown
 //!   store.rs                  the content: one of the kinds; dots.rs, cell.rs, counter.rs, agreed.rs: its
 //!                             parts
+//!   lifetime.rs    Lifetime   how long a record takes space; the delete of what has expired
+//!   floor.rs       Floor      what is remembered of collected tombstones, and the join that heeds it
 //!   merkle.rs      Tree       which keys of two replicas differ
 //! ```
 //!
@@ -70,9 +72,11 @@ mod digest;
 mod dot;
 mod dot_note;
 mod dots;
+mod floor;
 mod hybrid_clock;
 mod kind;
 mod lease;
+mod lifetime;
 mod limits;
 pub mod merkle;
 mod operation;
@@ -90,9 +94,11 @@ pub use context_token::{ContextToken, INTERVALS_MAX, Secret, TokenError};
 pub use digest::Digest;
 pub use dot::{Actor, Dot, Event};
 pub use dot_note::{DotNote, Standing};
+pub use floor::{Floor, Replica};
 pub use hybrid_clock::Hybrid;
 pub use kind::{Kind, UnknownKind};
 pub use lease::Lease;
+pub use lifetime::Lifetime;
 pub use limits::{
     DEPTH_MAX, ELEMENTS_MAX, FIELDS_MAX, NAME_BYTES_MAX, SESSIONS_FREE, SESSIONS_MAX,
 };

@@ -112,6 +112,14 @@ impl State {
         State { store, context: self.context.clone(), beyond: self.beyond.clone() }
     }
 
+    /// The same, as if these events had never been heard of.
+    pub(crate) fn without(mut self, events: &Context) -> State {
+        self.context = self.context.without(events);
+        let known = self.known().into_owned();
+        self.store.forget(events, &known);
+        self
+    }
+
     /// Makes this copy know and hold what both did. Commutative, associative, idempotent.
     ///
     /// Panics if the kinds differ: whoever decodes a state checks its kind first.

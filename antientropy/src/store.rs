@@ -11,6 +11,8 @@
 //!   map        (name, kind) -> any of these: a dot store whose fields may be lattices
 //! ```
 
+use std::cmp::Ordering;
+
 use bytes::Bytes;
 
 use crate::{
@@ -35,8 +37,8 @@ pub(crate) enum Store {
     Strong(Option<Box<Agreed>>),
 }
 
-/// The latest value, or its latest deletion. Later is greater.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// The latest value, or its latest deletion. Later is greater; under one stamp the deletion is, which expiry makes.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Lww {
     pub at: Hybrid,
     pub dot: Dot,
@@ -69,6 +71,14 @@ impl Store {
             Store::Max(_) => Kind::Max,
             Store::Map(_) => Kind::Map,
             Store::Strong(_) => Kind::Strong,
+        }
+    }
+
+    /// A field, if this is a map that has it.
+    pub fn field(&self, field: &Field) -> Option<&Store> {
+        match self {
+            Store::Map(fields) => fields.get(field),
+            _ => None,
         }
     }
 
@@ -268,6 +278,19 @@ fn stamp(agreed: &Option<Box<Agreed>>) -> Option<&[u8; 32]> {
 /// Two kinds meet under one key or field: our own promise is broken, whoever decodes checks kinds.
 fn unlike(own: &Store, other: &Store) -> ! {
     panic!("a {} was joined into a {}", other.kind(), own.kind())
+}
+
+impl Ord for Lww {
+    fn cmp(&self, other: &Lww) -> Ordering {
+        let [own, other] = [self, other].map(|it| (it.at, &it.dot, it.value.is_none(), &it.value));
+        own.cmp(&other)
+    }
+}
+
+impl PartialOrd for Lww {
+    fn partial_cmp(&self, other: &Lww) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
 }
 
 impl Lww {
