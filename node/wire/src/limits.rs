@@ -98,8 +98,11 @@ pub const ELEMENTS_MAX: u16 = 1000;
 /// Longest time to live, in milliseconds: 100 years of 365.25 days.
 pub const TTL_MS_MAX: u64 = 100 * 36_525 * 864_000;
 
-/// Most buckets, dropped ones included: a dropped definition is remembered for ever, or a node that comes back would
-/// bring its data back. Every node holds them all in memory and sends them whole, about 60 bytes each and the name.
+/// Most dropped buckets that are remembered by their ids, 17 bytes each. They are remembered for ever, or a node that comes back
+/// would bring their data back. Past this they count towards [`BUCKETS_MAX`].
+pub const RETIRED_BUCKETS_MAX: usize = 65_536;
+
+/// Most living buckets. Every node holds them all in memory and sends them whole, about 60 bytes each and the name.
 pub const BUCKETS_MAX: usize = 1024;
 
 /// Most definitions that are taken over from another node. More than may be created, because sides of a cluster that
@@ -131,3 +134,12 @@ pub const FAULT_CLOCK_MS_MAX: u64 = 3652 * 86_400_000;
 
 /// Largest tail of a frame that carries a registry: as many definitions with names of the longest, and who may use them.
 pub const REGISTRY_TAIL_BYTES_MAX: usize = 4 << 20;
+
+/// Partitions in one round of tombstone collection. A ring with more takes several rounds.
+pub const ROUND_PARTITIONS_MAX: u16 = 1024;
+
+/// Shards in one message: those of a round, with buckets of every N.
+pub const SHARDS_MAX: usize = ROUND_PARTITIONS_MAX as usize * BUCKET_N_MAX as usize;
+
+/// The floors of a round. One usually takes 40 bytes.
+pub const FLOORS_TAIL_BYTES_MAX: usize = 16 << 20;

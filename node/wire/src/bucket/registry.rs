@@ -11,6 +11,9 @@
 //! the node, and by the properties themselves if a node that lost its memory says another thing under the same version: so
 //! any two registries have one join, whoever joins them.
 //!
+//! When there is no room for another entry, the dropped ones are *retired*: of each only its id and its N stay. That is enough to
+//! refuse its rows and to find them in the trees, and it wins against any entry with that id.
+//!
 //! Beside them stands who may use them ([`crate::access`]), which is joined as well.
 //!
 //! Several living definitions may have one name, when sides of a cluster that could not see each other created it. The
@@ -24,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use super::{Alteration, BadDefinition, BucketId, Creation, DEFAULT_BUCKET, Definition, Name};
 use crate::{
     access::{Access, BadGrant},
-    limits::{BUCKETS_MAX, REGISTRY_ENTRIES_MAX},
+    limits::{BUCKET_N_MAX, BUCKETS_MAX, REGISTRY_ENTRIES_MAX, RETIRED_BUCKETS_MAX},
     parts,
 };
 
@@ -33,6 +36,8 @@ use crate::{
 pub struct Registry {
     default: BucketId,
     entries: BTreeMap<BucketId, Arc<Entry>>,
+    /// The N of each dropped bucket that has no entry any more.
+    retired: Arc<BTreeMap<BucketId, u8>>,
     /// Who may use them.
     access: Arc<Access>,
 }
@@ -61,6 +66,9 @@ const FORMAT: u8 = 0;
 
 /// Set in the count of a registry that says who may use the buckets, behind them.
 const HAS_ACCESS: u32 = 1 << 31;
+
+/// Set in the count of a registry with retired buckets. They come last, 17 bytes each.
+const HAS_RETIRED: u32 = 1 << 30;
 
 /// The number of a change, and the node that made it.
 #[derive(
@@ -120,7 +128,7 @@ impl Registry {
         let default = definition.id();
         let entry = Entry { definition, version: Version::default(), dropped: false };
         let entries = BTreeMap::from([(default, Arc::new(entry))]);
-        Registry { default, entries, access: Arc::default() }
+        Registry { default, entries, retired: Arc::default(), access: Arc::default() }
     }
 
     /// Who may use the buckets.
@@ -138,7 +146,34 @@ impl Registry {
         self.entries.get(&id)
     }
 
-    /// Everything, by id.
+    /// The dropped buckets of which only id and N are left.
+    pub fn retired(&self) -> &BTreeMap<BucketId, u8> {
+        &self.retired
+    }
+
+    /// Makes room if there is none for another entry: retires the dropped buckets, as far as their bound allows, and names them.
+    pub fn make_room(&mut self) -> Vec<BucketId> {
+        if self.entries.len() < BUCKETS_MAX {
+            return Vec::new();
+        }
+        let dropped = self.entries().filter(|(_, entry)| entry.dropped);
+        let dropped = dropped.take(RETIRED_BUCKETS_MAX.saturating_sub(self.retired.len()));
+        let dropped: Vec<_> = dropped.map(|(id, entry)| (id, entry.definition.n)).collect();
+        dropped.into_iter().filter(|(id, n)| self.retire(*id, *n)).map(|(id, _)| id).collect()
+    }
+
+    /// Keeps of a bucket only that it was dropped, and its N. Whether that is new, and possible.
+    pub fn retire(&mut self, id: BucketId, n: u8) -> bool {
+        let is_possible = id != self.default && (1..=BUCKET_N_MAX).contains(&n);
+        if !is_possible || self.retired.get(&id) >= Some(&n) {
+            return false;
+        }
+        self.entries.remove(&id);
+        Arc::make_mut(&mut self.retired).insert(id, n);
+        true
+    }
+
+    /// Everything that is not retired, by id.
     pub fn entries(&self) -> impl Iterator<Item = (BucketId, &Arc<Entry>)> {
         self.entries.iter().map(|(id, entry)| (*id, entry))
     }
@@ -217,8 +252,11 @@ impl Registry {
             None => 0,
             Some(last) => last.checked_add(1).ok_or(Refused::TooMany)?,
         };
-        let definition = Definition { name, kind, n, generation, properties };
+        let mut definition = Definition { name, kind, n, generation, properties };
         definition.check()?;
+        while self.retired.contains_key(&definition.id()) {
+            definition.generation = definition.generation.checked_add(1).ok_or(Refused::TooMany)?;
+        }
         if self.entries.len() >= BUCKETS_MAX {
             return Err(Refused::TooMany);
         }
@@ -280,8 +318,9 @@ impl Registry {
 
     /// Takes over what another one knows. Gives the buckets that have changed by that.
     pub fn join(&mut self, other: &Registry) -> Vec<BucketId> {
-        let mut changed = Vec::new();
-        for (id, theirs) in &other.entries {
+        let retired = other.retired.iter().filter(|(id, n)| self.retire(**id, **n));
+        let mut changed: Vec<BucketId> = retired.map(|(id, _)| *id).collect();
+        for (id, theirs) in other.entries.iter().filter(|(id, _)| !self.retired.contains_key(id)) {
             // the bucket that every cluster has is never dropped, whatever a node says
             let theirs = match theirs.dropped && *id == self.default {
                 true => &Arc::new(Entry { dropped: false, ..Entry::clone(theirs) }),
@@ -309,7 +348,10 @@ impl Registry {
         let count = if is_open { count } else { count | HAS_ACCESS };
         let entries = self.entries.values().map(|entry| entry.encode());
         let access = (!is_open).then(|| self.access.encode());
-        let parts = entries.chain(access);
+        let retired = self.retired.iter().flat_map(|(id, n)| id.0.into_iter().chain([*n]));
+        let retired = (!self.retired.is_empty()).then(|| retired.collect());
+        let count = if retired.is_some() { count | HAS_RETIRED } else { count };
+        let parts = entries.chain(access).chain(retired);
         parts.fold(count.to_le_bytes().to_vec(), |out, part| parts::append(&part, out))
     }
 
@@ -320,7 +362,8 @@ impl Registry {
     pub fn decode(bytes: &[u8], replicas: u8) -> Result<Registry, RegistryError> {
         let (count, mut rest) = bytes.split_first_chunk().ok_or(RegistryError::Malformed)?;
         let count = u32::from_le_bytes(*count);
-        let (has_access, count) = (count & HAS_ACCESS != 0, count & !HAS_ACCESS);
+        let (has_access, has_retired) = (count & HAS_ACCESS != 0, count & HAS_RETIRED != 0);
+        let count = count & !(HAS_ACCESS | HAS_RETIRED);
         if count as usize > REGISTRY_ENTRIES_MAX {
             return Err(RegistryError::TooMany { count });
         }
@@ -344,6 +387,13 @@ impl Registry {
             let (access, left) = parts::split(rest).ok_or(RegistryError::Malformed)?;
             rest = left;
             registry.set_access(Access::decode(access).map_err(RegistryError::Access)?);
+        }
+        if has_retired {
+            let (retired, left) = parts::split(rest).ok_or(RegistryError::Malformed)?;
+            rest = left;
+            for [id @ .., n] in retired.as_chunks::<17>().0 {
+                registry.retire(BucketId(*id), *n);
+            }
         }
         match rest.is_empty() && registry.encode() == bytes {
             true => Ok(registry),
@@ -443,7 +493,7 @@ pub enum Refused {
     DefaultStays,
     /// No room for one more.
     #[error(
-        "a cluster has at most {BUCKETS_MAX} buckets, dropped ones included, for every node remembers them for ever; use an existing one"
+        "a cluster has at most {BUCKETS_MAX} buckets at a time, and remembers {RETIRED_BUCKETS_MAX} that were dropped; drop one, or use an existing one"
     )]
     TooMany,
 }

@@ -292,3 +292,24 @@ fn the_first_format_is_read() {
     let first = postcard::to_stdvec(&(&definition, version, dropped)).expect("in memory");
     assert_eq!(Entry::decode(&first), Ok(Entry { version, dropped, definition }));
 }
+
+/// A bucket is made and dropped thousands of times. No id comes twice, each takes 17 bytes, and a node that was away brings none back.
+#[test]
+fn dropped_buckets_make_room() {
+    let (mut registry, mut ids) = (Registry::new(3), std::collections::BTreeSet::new());
+    let mut away = Registry::new(3);
+    let wanted =
+        Creation { name: "daily".into(), kind: Kind::Set, n: None, properties: Default::default() };
+    away.create(&wanted, 3, 1).expect("there is room");
+    for _ in 0..3 * (BUCKETS_MAX - 1) {
+        let (id, _) = registry.create(&wanted, 3, 1).expect("room was made");
+        assert!(ids.insert(id));
+        registry.drop_bucket(id).expect("it is there");
+        registry.make_room();
+    }
+    assert_eq!(registry.encode().len(), Registry::new(3).encode().len() + 4 + 17 * ids.len());
+    assert_eq!(Registry::decode(&registry.encode(), 3).as_ref(), Ok(&registry));
+    assert_eq!(registry.join(&away), []);
+    away.join(&registry);
+    assert_eq!(away, registry);
+}
