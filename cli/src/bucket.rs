@@ -19,6 +19,7 @@ use crate::{
     failure::unanswered,
     get::repairs,
     output::{self, Format, cells, object},
+    remains::Deleted,
     request::connect,
 };
 
@@ -402,9 +403,12 @@ async fn show(client: &Client, name: &str, format: Format) -> Result<()> {
         };
         nodes.insert(member.id.to_string(), says);
     }
+    let deleted = Deleted::of_bucket(client, name).await;
     let document = object! {
         schema: "atoll.bucket/v1",
         ..bucket,
+        // what waits to be collected; for operators only
+        ?deleted: deleted.as_ref(),
         // the others that have its name
         others: &others,
         // per node: knows, older, unknown, or why it did not answer
@@ -412,7 +416,9 @@ async fn show(client: &Client, name: &str, format: Format) -> Result<()> {
     };
     let words = said_in_words(&bucket.properties);
     let plain = format!("{}\t{}\t{}\t{words}", bucket.id, bucket.kind, bucket.n);
-    output::answer(format, &document, plain, in_words(bucket, &others, &nodes));
+    let deleted = deleted.iter().map(|deleted| format!("\ndeleted     {}", deleted.words()));
+    let said = in_words(bucket, &others, &nodes) + &deleted.collect::<String>();
+    output::answer(format, &document, plain, said);
     Ok(())
 }
 

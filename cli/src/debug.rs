@@ -16,6 +16,7 @@ use crate::{
     name::Name,
     output::{self, Format, cells, object},
     receipt::{self, Asked},
+    remains::{self, RemainsArgs},
     request::connect,
 };
 
@@ -24,6 +25,8 @@ use crate::{
 pub enum DebugCommand {
     /// Raw states of one partition on one node
     Dump(DumpArgs),
+    /// What any node still holds of a key: to see that a deleted one is gone
+    Remains(RemainsArgs),
 }
 
 /// Which states.
@@ -56,11 +59,17 @@ pub struct DumpArgs {
 
 /// Runs the command.
 pub async fn run(command: DebugCommand, cluster: Option<&str>, format: Format) -> Result<()> {
-    let DebugCommand::Dump(args) = command;
     let client = connect(cluster).await?;
-    let dumped = dump(&client, &args).await;
+    let done = match command {
+        DebugCommand::Dump(args) => show_dump(&client, &args, format).await,
+        DebugCommand::Remains(args) => remains::of_key(&client, args, format).await,
+    };
     client.close().await;
-    let (partition, rows) = dumped?;
+    done
+}
+
+async fn show_dump(client: &atoll_client::Client, args: &DumpArgs, format: Format) -> Result<()> {
+    let (partition, rows) = dump(client, args).await?;
     let node = args.node;
     let document = object! {
         schema: "atoll.dump/v1",

@@ -37,6 +37,7 @@ mod output;
 mod put;
 mod reading;
 mod receipt;
+mod remains;
 mod repair;
 mod request;
 mod ring;

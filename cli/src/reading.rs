@@ -31,7 +31,7 @@ pub fn show(schema: &'static str, name: &Name, read: &ReadReply, telling: &Telli
         Reading::Strong { revision: 1.., .. } => "deleted",
         Reading::Strong { .. } => "never written",
         _ if read.context.is_some() => "deleted, or expired",
-        _ => "never written",
+        _ => "never written, or deleted some time ago",
     };
     Err(match format {
         Format::Json => Failed::silent(Exit::NotFound),

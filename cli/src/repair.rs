@@ -20,6 +20,7 @@ use crate::{
     exit::{Exit, Failed, Result},
     output::{self, Format, cells, object},
     receipt::{self, Asked},
+    remains,
     request::connect,
 };
 
@@ -115,6 +116,8 @@ async fn status(client: &Client, args: &StatusArgs, format: Format) -> Result<()
     let (keys, bytes, backlog) =
         (sum(|one| one.keys_repaired), sum(|one| one.bytes), sum(|one| one.backlog));
     let silent = report.silent_names();
+    let answering: Vec<NodeId> = report.of_nodes.keys().copied().collect();
+    let collection_waits = remains::longest_wait(client, &answering).await;
     let document = object! {
         schema: "atoll.repair/v1",
         cluster: view.cluster().to_string(),
@@ -124,6 +127,7 @@ async fn status(client: &Client, args: &StatusArgs, format: Format) -> Result<()
         bytes,
         backlog,
         silent: &silent,
+        ?collection_waits: collection_waits.as_ref(),
         partitions: &documents,
     };
     let is_shown =
@@ -144,6 +148,7 @@ async fn status(client: &Client, args: &StatusArgs, format: Format) -> Result<()
         ));
     }
     beneath.push(in_one_line(lag, keys, backlog));
+    beneath.extend(collection_waits.clone());
     let beneath = beneath.join("\n");
     if format == Format::Table && shown.is_empty() {
         println!("{beneath}");

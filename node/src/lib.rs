@@ -12,6 +12,7 @@
 pub mod audit;
 pub mod backup;
 pub mod clock;
+mod collection;
 pub mod config;
 mod coordinate;
 pub mod membership;
@@ -25,6 +26,7 @@ mod strong;
 pub mod testing;
 
 pub use clock::{Clock, SimulatedClock, SkewedClock, SystemClock};
+pub use collection::COLLECTION_PERIOD;
 pub use config::{ConfigError, NodeConfig};
 pub use coordinate::load_shedding::IN_WORK_ALWAYS;
 pub use coordinate::trace::TRACES_MAX;

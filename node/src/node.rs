@@ -26,6 +26,7 @@ use tokio::{
 use crate::{
     backup::Backups,
     clock::Clock,
+    collection,
     coordinate::batch::Batches,
     membership::{
         MembershipLog,
@@ -78,6 +79,9 @@ pub struct Parts {
     pub hint_limits: HintLimits,
     /// How long it takes to read everything once in the background.
     pub scrub_period: Duration,
+    /// The pause between two rounds of tombstone collection. None, on all nodes of a cluster, keeps tombstones and expired values:
+    /// for tests that look at them.
+    pub collection_period: Option<Duration>,
     /// How far its wall clock may be from the others'.
     pub clock_bound: Duration,
     /// What is known of its own certificate; shown in its status.
@@ -196,6 +200,10 @@ impl Node {
         self.spawn(rebalance::copy::watch(self.clone()));
         self.spawn(rebalance::clean::watch(self.clone()));
         self.spawn(buckets::purge::watch(self.clone()));
+        if let Some(period) = self.collection().period {
+            self.spawn(collection::sweep::watch(self.clone(), period));
+            self.spawn(collection::round::lead(self.clone(), period));
+        }
         Ok(())
     }
 

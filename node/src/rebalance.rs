@@ -154,6 +154,12 @@ pub(crate) fn report(node: &Node) -> MovesReport {
 }
 
 impl Rebalance {
+    /// Whether there may be rows of a partition that this node does not own under the view of this epoch.
+    pub(crate) fn may_have_strays(&self, partition: Partition, epoch: Epoch) -> bool {
+        let state = self.state();
+        state.surveyed != Some(epoch) || state.strays.contains_key(&partition)
+    }
+
     /// Some steps wait on command from now on.
     pub(crate) fn obey(&self, faults: Arc<Faults>) {
         let _ = self.faults.set(faults); // whoever commands does so for the node's life

@@ -18,7 +18,7 @@ pub(crate) mod leases;
 
 use std::sync::Arc;
 
-use atoll_antientropy::{CausalPart, Digest, Kind, State};
+use atoll_antientropy::{Actor, CausalPart, Digest, Dot, Floor, Kind, Replica, State};
 use atoll_ring::{Epoch, NodeId, Partition, Token};
 use atoll_strong::Ballot;
 use atoll_transport::Answer;
@@ -30,6 +30,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::{
+    collection::floors::{self, KeyFloor},
     membership::startup,
     node::{Due, Local, Node, failed},
     storage::{
@@ -85,6 +86,8 @@ pub(crate) fn set_aside(node: &Local, row: &Bytes, damaged: Bytes) -> Result<(),
     tracing::warn!(row = %row.escape_ascii(), "a record is damaged; it is set aside and fetched anew");
     let before = node.repair().trees.summary(row)?;
     node.repair().trees.update(row, before, None);
+    let is_tracked = node.doubt().has_room_for(row);
+    node.floors().note_damage(rows::partition_of_data(row).filter(|_| !is_tracked));
     node.doubt().quarantine(row, damaged, others, node.clock().now());
     if strong::is_strong(node, buckets::of_row(row)) {
         owner::forget_promise(node, row);
@@ -192,7 +195,7 @@ impl Own {
 }
 
 /// The row of a key on this node, and the partition that it lies in.
-fn row_of(node: &Local, bucket: BucketId, key: &[u8]) -> (Partition, Bytes) {
+pub(crate) fn row_of(node: &Local, bucket: BucketId, key: &[u8]) -> (Partition, Bytes) {
     let token = Token::of(&bucket.0, key);
     let partition = node.view().partition(token);
     (partition, rows::data(partition, token, bucket, key))
@@ -238,7 +241,8 @@ pub(crate) fn fetch(
         let length = u32::try_from(state.len()).unwrap_or(u32::MAX);
         let is_longer = fetch.bytes_max > 0 && length > fetch.bytes_max;
         let (longer, state) = if is_longer { (length, Bytes::new()) } else { (0, state) };
-        Fetched { known, doubt, trace: None, longer, same: false, promised: outbid, state }
+        let floor = if fetch.hints { Floor::NONE } else { KeyFloor::of(node, &row).held };
+        Fetched { known, doubt, trace: None, longer, same: false, promised: outbid, floor, state }
     };
     let reply = match known {
         Ok((Known::Nothing, doubt)) => Reply::Fetched(found(false, doubt, Bytes::new())),
@@ -364,6 +368,9 @@ fn take_in(
     if is_strong {
         fence::not_ahead(node, planned)?;
     }
+    if let Some((by, incarnation, counter)) = replicate.event {
+        refuse_fenced(node, &row, &Dot { actor: Actor::new(by, incarnation), counter })?;
+    }
     let (mut outbid, mut counts) = (None, true);
     let ticket = match replicate.hint_for.map(NodeId) {
         Some(_) if is_strong => {
@@ -381,7 +388,10 @@ fn take_in(
                 }
             }
         }
-        None => join(node, &row, incoming, replicate.ack)?,
+        None => {
+            let incoming = Replica { state: incoming, floor: replicate.floor.clone() };
+            join(node, &row, incoming, replicate.ack)?
+        }
         Some(owner) => {
             fence::owned_by(node, owner, partition, envelope.bucket, planned)?;
             fence::stays(node)?;
@@ -390,6 +400,21 @@ fn take_in(
     };
     node.note(due, Deed::Joined);
     Ok((TakenIn { partition, planned, ack: replicate.ack, due, outbid, counts }, ticket))
+}
+
+/// Refuses a change that a round of tombstone collection has passed over. An acknowledgement would be for a value that the floor
+/// makes obsolete.
+fn refuse_fenced(node: &Local, row: &Bytes, event: &Dot) -> Result<(), Failure> {
+    if !floors::is_fenced(node, row, event) {
+        return Ok(());
+    }
+    match read(node, row).map_err(|error| stopping(&error))? {
+        Some(own) if own.state.context().contains(event) => Ok(()),
+        Some(_) | None => {
+            let detail = format!("the change {event} has arrived after a round of collection");
+            Err(Failure::refused(ErrorCode::DeadlinePassed, detail))
+        }
+    }
 }
 
 impl TakenIn {
@@ -442,11 +467,26 @@ fn stand_in(node: &Local, row: &Bytes, incoming: &State, owner: NodeId) -> Resul
 pub(crate) fn join(
     node: &Local,
     row: &Bytes,
-    incoming: State,
+    incoming: Replica,
     ack: Ack,
 ) -> Result<Ticket, Failure> {
-    if incoming.kind() == Kind::Strong {
-        return match owner::accept(node, row, Kept(incoming), ack)? {
+    join_under(node, row, incoming, ack, KeyFloor::of)
+}
+
+/// The same for a damaged record, with what its other owners hold. No floor of ours stands against that.
+pub(crate) fn restore(node: &Local, row: &Bytes, incoming: Replica) -> Result<Ticket, Failure> {
+    join_under(node, row, incoming, Ack::Durable, |_, _| KeyFloor::default())
+}
+
+fn join_under(
+    node: &Local,
+    row: &Bytes,
+    incoming: Replica,
+    ack: Ack,
+    floor_of: fn(&Local, &Bytes) -> KeyFloor,
+) -> Result<Ticket, Failure> {
+    if incoming.state.kind() == Kind::Strong {
+        return match owner::accept(node, row, Kept(incoming.state), ack)? {
             owner::Taken::In(ticket) => Ok(ticket),
             owner::Taken::Outbid(_) => {
                 Err(Failure::refused(ErrorCode::StaleView, "more was promised"))
@@ -457,6 +497,12 @@ pub(crate) fn join(
     let bucket = buckets::of_row(row);
     node.buckets().living(bucket)?; // what was dropped is never brought back by who has not heard
     fence::owners_only(node, partition, bucket)?;
+    let floor = floor_of(node, row);
+    if !floor.is_irrelevant_to(&incoming) {
+        let own = read(node, row).map_err(|error| stopping(&error))?;
+        return join_across_floors(node, row, own, &floor_of(node, row), incoming, ack);
+    }
+    let incoming = incoming.state;
     let only_removes = incoming.is_tombstone();
     let own = before(node, row, |part| part.for_join(&incoming)).and_then(|own| match own {
         // whoever hears that it is here may drop its copy: so the record has to be read
@@ -464,6 +510,7 @@ pub(crate) fn join(
         own => Ok(own),
     });
     let (note, before, state) = match own.map_err(|error| stopping(&error))? {
+        None if floor.held.stands_for(&incoming) => return Ok(node.disk().all_queued(ack)),
         None => (None, None, incoming),
         Some(Before { note, state: mut own, summary, .. }) => {
             if own.covers(&incoming) {
@@ -480,6 +527,38 @@ pub(crate) fn join(
     };
     node.takes_change(only_removes)?;
     Ok(store(node, row, note.as_ref(), before, &state, ack))
+}
+
+/// The rare join in which one side may hold obsolete values. It may leave nothing of the record.
+fn join_across_floors(
+    node: &Local,
+    row: &Bytes,
+    own: Option<Record>,
+    floor: &KeyFloor,
+    incoming: Replica,
+    ack: Ack,
+) -> Result<Ticket, Failure> {
+    let (note, before, own) = match own {
+        Some(record) => (record.note, Some(record.summary()), record.state),
+        None => (None, None, State::unknown(incoming.state.kind())),
+    };
+    let joined = floor.join(own.clone(), incoming)?.state;
+    if floor.held.stands_for(&joined) {
+        remove(node, row).map_err(|error| stopping(&error))?;
+    } else if joined != own {
+        node.takes_change(joined.is_tombstone())?;
+        return Ok(store(node, row, note.as_ref(), before, &joined, ack));
+    }
+    Ok(node.disk().all_queued(ack))
+}
+
+/// Takes a record from the disk and out of its tree, if there is one.
+pub(crate) fn remove(node: &Local, row: &Bytes) -> Result<(), StoreError> {
+    let before = node.repair().trees.summary(row)?;
+    node.repair().trees.update(row, before, None);
+    let gone = |space| Write { space, row: row.clone(), value: None };
+    drop(node.disk().write(vec![gone(Space::Data), gone(Space::Digests)], Ack::Written));
+    Ok(())
 }
 
 /// Queues a record in place of one of which this was said, and what is said of the new one; the tree hears it now, when

@@ -216,6 +216,7 @@ async fn serve(
         start_id: rand::random(),
         hint_limits: config.hint_limits,
         scrub_period: config.scrub_period,
+        collection_period: Some(crate::COLLECTION_PERIOD),
         clock_bound: config.clock_bound,
         certificate: renewal.state(),
     })

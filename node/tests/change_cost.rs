@@ -117,6 +117,7 @@ impl Cluster {
                 past: Past::None,
                 start_id: u64::from(id),
                 hint_limits: HintLimits::default(),
+                collection_period: None,
                 scrub_period: atoll_node::SCRUB_PERIOD,
                 clock_bound: atoll_node::CLOCK_BOUND,
                 certificate: Arc::default(),

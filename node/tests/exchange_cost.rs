@@ -135,6 +135,7 @@ async fn start(
 ) -> Arc<Node> {
     let inner = network.port(NodeId(id));
     let node = Node::start(Parts {
+        collection_period: None,
         scrub_period: atoll_node::SCRUB_PERIOD,
         clock_bound: atoll_node::CLOCK_BOUND,
         id: NodeId(id),

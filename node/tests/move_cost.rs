@@ -145,6 +145,7 @@ impl Place {
             self.view.members().iter().map(|member| (member.id, member.address)).collect();
         peers.set(&members);
         let node = Node::start(Parts {
+            collection_period: None,
             scrub_period: atoll_node::SCRUB_PERIOD,
             clock_bound: atoll_node::CLOCK_BOUND,
             id,

@@ -9,11 +9,14 @@
 //!
 //! Works on any cluster of which the profile is an operator's, not only on a testnet.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    time::Duration,
+};
 
-use atoll_antientropy::{Kind, State};
+use atoll_antientropy::{Floor, Kind, State};
 use atoll_check::{Event, Held, Judge, Written, history::kinds::Keeps, told};
-use atoll_client::{Client, ErrorCode, NodeId, NodeStatus, RequestError};
+use atoll_client::{Client, ErrorCode, NodeId, NodeStatus, Options, RequestError};
 use atoll_ring::{Partition, Token};
 use atoll_wire::BucketId;
 use bytes::Bytes;
@@ -195,28 +198,42 @@ impl<'a> Settling<'a> {
             let view = self.client.view();
             let owners = view.owners(*partition);
             // what the first owner holds of each, and who differs from that
-            let mut first: BTreeMap<&Bytes, (Option<Option<Bytes>>, bool)> = BTreeMap::new();
+            let mut first: BTreeMap<&Bytes, (_, bool)> = BTreeMap::new();
             for node in self.members() {
                 let rows = self.client.dump_all(node, partition.0, false, PATIENCE).await;
                 let rows = rows.map_err(|error| SettleError::NotShown { node, error })?;
                 let rows: BTreeMap<Bytes, Option<Bytes>> =
                     rows.into_iter().map(|row| (row.key, row.state)).collect();
+                let mut floors = BTreeMap::new(); // asked after the rows, so they cover what has gone
                 for (bytes, key) in keys {
                     let state = rows.get(bytes);
                     let is_owner = owners.first(key.copies).all().contains(&node);
+                    let shard = (key.copies, key.kind.is_collected());
+                    let floor = match floors.entry(shard) {
+                        Entry::Occupied(known) => known.into_mut(),
+                        Entry::Vacant(new) => new.insert(self.floor(node, key, bytes).await?),
+                    };
                     if is_owner || state.is_some() {
-                        look.events.push(key.held(node, is_owner, state));
+                        look.events.push(key.held(node, is_owner, state, floor));
                     }
                     if is_owner {
-                        let (held, differs) =
-                            first.entry(bytes).or_insert_with(|| (state.cloned(), false));
-                        *differs |= held.as_ref() != state;
+                        let own = (state.cloned(), floor.clone());
+                        let (held, differs) = first.entry(bytes).or_insert((own.clone(), false));
+                        *differs |= *held != own;
                     }
                 }
             }
             look.differing += first.values().filter(|(_, differs)| *differs).count();
         }
         Ok(look)
+    }
+
+    /// The floor that holds for a key on a node.
+    async fn floor(&self, node: NodeId, key: &Key, bytes: &Bytes) -> Result<Floor, SettleError> {
+        let bucket = key.name.split_once('/').map(|(bucket, _)| bucket.to_owned());
+        let options = Options { bucket, timeout: Some(PATIENCE), ..Options::default() };
+        let remains = self.client.remains(node, bytes.clone(), &options).await;
+        Ok(remains.map_err(|error| SettleError::NotShown { node, error })?.floor)
     }
 
     fn members(&self) -> Vec<NodeId> {
@@ -243,14 +260,17 @@ pub(crate) fn unsettled(status: &NodeStatus) -> Option<String> {
 }
 
 impl Key {
-    /// What a node holds of it. Without a row it holds and knows nothing, and that can be read.
-    fn held(&self, node: NodeId, owner: bool, row: Option<&Option<Bytes>>) -> Event {
+    /// What a node holds of it. Without a row it holds nothing and knows its floor, and that can be read.
+    fn held(&self, node: NodeId, owner: bool, row: Option<&Option<Bytes>>, floor: &Floor) -> Event {
         let state = match row {
             None => Some(State::unknown(self.kind)),
             Some(state) => state.as_ref().and_then(|state| State::decode(state).ok()),
         };
         let (node, key, readable) = (node.0, self.name.clone(), state.is_some());
-        let context = state.as_ref().map(|state| told::known(state.context())).unwrap_or_default();
+        let context = state
+            .as_ref()
+            .map(|state| told::known_under(state.context(), floor))
+            .unwrap_or_default();
         if self.as_register {
             let values = state.iter().flat_map(State::values);
             let values =

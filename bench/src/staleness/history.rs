@@ -73,6 +73,11 @@ impl History {
         replaced.drain(..replaced.len().saturating_sub(self.window));
     }
 
+    /// A key may have been deleted. Once its tombstone is collected no context names its writes, so reads are not judged by them.
+    pub(crate) fn forget(&mut self, key: u32) {
+        self.keys[key as usize] = Acked::default();
+    }
+
     /// Freezes what a read that begins now must show. The old content of `snapshot` is gone, its room is used again.
     pub fn snapshot(&self, key: u32, snapshot: &mut Snapshot) {
         let Acked { current, replaced } = &self.keys[key as usize];

@@ -150,6 +150,11 @@ impl<'a> One<'a> {
         let context = seen.as_ref().map(|(_, token)| token);
         let answer = self.send_change(key, &operation, context, &options).await;
         record.wrote(op, &answer, &quorum);
+        if what == What::Delete {
+            self.shared.acked(key, |acked, index| acked.forget(index));
+            self.remember(key, op, answer?.context);
+            return Ok(());
+        }
         let WriteReply { context, dot, .. } = answer?;
         let now = self.shared.zero.elapsed();
         let covered = context.peek().unwrap_or_default();

@@ -93,6 +93,8 @@ fn harm(node: u16) -> Vec<Request> {
             key: key.clone(),
             ack: Ack::Durable,
             hint_for: None,
+            event: None,
+            floor: Default::default(),
             state: tombstone.encode().into(),
         }),
         Request::Fetch(Fetch {
@@ -151,6 +153,8 @@ fn nonsense(chance: &mut SeededRng) -> Request {
             key,
             ack: Ack::Durable,
             hint_for: Some(small.into()),
+            event: None,
+            floor: Default::default(),
             state: tail,
         }),
         5 => Request::Fetch(Fetch {

@@ -25,7 +25,7 @@ use std::{
 use atoll_node::storage::{Space, Store as _, Write, engine::EngineStore, rows};
 use atoll_ring::{ClusterId, Epoch, NodeId, Partition, Token};
 use atoll_transport::{Answer, Authority, Caller, Expect, Handler, Identity, Link, Quic};
-use atoll_wire::{Ack, BucketId, Envelope, Lane, Replicate, Replicated, Reply, Request, Role};
+use atoll_wire::{BucketId, Envelope, Lane, Replicate, Replicated, Reply, Request, Role};
 use bytes::Bytes;
 use tokio::task::JoinSet;
 
@@ -297,8 +297,7 @@ async fn exchange(link: &Arc<Link>, value: &Bytes, together: u32) {
         let (link, state) = (link.clone(), value.clone());
         under_way.spawn(async move {
             let key = Bytes::from_static(b"user:0000000001");
-            let request =
-                Request::Replicate(Replicate { key, ack: Ack::Durable, hint_for: None, state });
+            let request = Request::Replicate(Replicate::durably(key, state));
             let envelope = Envelope {
                 epoch: Epoch(1),
                 left_ms: 1000,

@@ -48,8 +48,8 @@ pub use atoll_strong::Condition;
 pub use atoll_wire::{
     Agreement, BucketChanged, BucketId, Deed, Dump, Dumped, DumpedRow, Effect, ErrorCode, Expected,
     Explained, Failure, Health, LegsReport, Measured, MoveReport, MovesReport, NodeLegs,
-    NodeStatus, Outcome, PartitionRepair, PeerStatus, Promise, Receipt, Repair, Replica,
-    ReplicaReport, Step, Times, Trace,
+    NodeStatus, Outcome, PartitionRepair, PeerStatus, Promise, Receipt, Remains, Repair, Replica,
+    ReplicaReport, RowKind, Step, Times, Trace,
 };
 
 pub use atoll_wire::bucket;

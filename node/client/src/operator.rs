@@ -5,7 +5,7 @@ use std::time::Duration;
 use atoll_ring::NodeId;
 use atoll_wire::{
     Backup, BackupPage, Dump, Dumped, DumpedRow, FaultList, FaultsReport, FaultsRequest,
-    PartitionRepair, RepairQuery, RepairRun, Reply, Request,
+    PartitionRepair, Remains, RemainsQuery, RepairQuery, RepairRun, Reply, Request,
 };
 use bytes::Bytes;
 
@@ -84,6 +84,25 @@ impl Client {
         match self.send(&Bytes::new(), &Request::Backup(page), &options).await? {
             (_, Reply::BackedUp(page)) => Ok(page),
             (node, _) => Err(nonsense(node, "no page of a backup")),
+        }
+    }
+
+    /// What a node still holds of a key in the bucket of `options`. With an empty key: how much deleted data of that bucket it holds.
+    ///
+    /// # Errors
+    /// See [`RequestError`].
+    pub async fn remains(
+        &self,
+        node: NodeId,
+        key: Bytes,
+        options: &Options,
+    ) -> Result<Remains, RequestError> {
+        let bucket = self.bucket(options).await?;
+        let options = Options { via: Some(node), ..options.clone() };
+        let request = Request::Remains(RemainsQuery { key });
+        match self.send_about(&bucket, &Bytes::new(), &request, &options).await? {
+            (_, Reply::Remains(remains)) => Ok(remains),
+            (node, _) => Err(nonsense(node, "no remains")),
         }
     }
 

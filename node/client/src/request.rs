@@ -23,7 +23,7 @@ use crate::{
 /// What a read found.
 #[derive(Clone, Debug)]
 pub struct ReadReply {
-    /// What there is. Nothing and no context: never written; nothing and a context: deleted, or expired.
+    /// What there is. Nothing and no context: never written, or collected; nothing and a context: deleted or expired lately.
     pub reading: Reading,
     /// What this reply stands for; hand it back with a change to say what was seen.
     pub context: Option<ContextToken>,
@@ -66,7 +66,7 @@ impl ReadReply {
     }
 }
 
-/// What a read found under a key whose values are plain bytes. No values and no context: never written. No values but a
+/// What a read found under a key whose values are plain bytes. No values and no context: never written, or collected. No values but a
 /// context: deleted, or expired.
 #[derive(Clone, Debug)]
 pub struct GetReply {

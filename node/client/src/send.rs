@@ -306,6 +306,8 @@ fn manner(request: &Request) -> (Lane, bool) {
         | Request::Buckets(_)
         | Request::Copy(_)
         | Request::Covered(_)
+        | Request::Collect(_)
+        | Request::Remains(_)
         | Request::Batch(_)
         | Request::Scan(_) => (Lane::Control, true),
         Request::Propose(_) | Request::Raft(_) => (Lane::Control, false),

@@ -91,6 +91,7 @@ impl Asked {
         if !status.certificate_problem.is_empty() {
             warnings.push(format!("certificate not renewed: {}", status.certificate_problem));
         }
+        warnings.extend(collection_waits(status));
         warnings
     }
 
@@ -140,6 +141,13 @@ fn remark(status: &NodeStatus) -> Option<String> {
     (!remarks.is_empty()).then(|| remarks.join("; "))
 }
 
+/// Since when, and for what, the tombstones of a node wait; none if they are collected as usual.
+pub fn collection_waits(status: &NodeStatus) -> Option<String> {
+    let why = unless_empty(&status.collection_obstacle)?;
+    let lag = humantime::format_duration(Duration::from_secs(status.collection_lag_ms / 1000));
+    Some(format!("tombstones have not been collected for {lag}: {why}"))
+}
+
 fn status_document(status: &NodeStatus) -> impl Serialize {
     object! {
         version: &status.version,
@@ -177,6 +185,12 @@ fn status_document(status: &NodeStatus) -> impl Serialize {
         // since every partition was known to be equal with all its owners; absent = some were not since the start
         ?compared_ms_ago: Some(status.compared_ms_ago).filter(|ms| *ms != u64::MAX),
         tombstones: status.tombstones,
+        // tombstones removed, and expired values deleted, since the start
+        collected: status.collected,
+        expired: status.expired,
+        // how long its oldest tombstones have waited, and for what
+        collection_lag_ms: status.collection_lag_ms,
+        ?collection_obstacle: unless_empty(&status.collection_obstacle),
         writes: status.writes,
         reads: status.reads,
         hedges: status.hedges,

@@ -115,7 +115,7 @@ fn shown(request: &Request, read: &ReadReply) -> Result<Response, Problem> {
                 Reading::Strong { revision, .. } => revision > 0,
                 _ => read.context.is_some(),
             };
-            let why = if was_there { "was deleted, or has expired" } else { "was never written" };
+            let why = if was_there { "was deleted, or has expired" } else { "has no value" };
             nothing(format!("`{}` {why}", request.key()))
         }
         (_, several) => choices(request, read, several),

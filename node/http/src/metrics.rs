@@ -117,6 +117,16 @@ pub(crate) const METRICS: &[Metric] = &[
     gauge("atoll_tombstones", "Keys that are deleted and remembered as such.", |it, out| {
         out.one(it.status.tombstones);
     }),
+    counter("atoll_tombstones_collected_total", "Tombstones that were removed.", |it, out| {
+        out.one(it.status.collected);
+    }),
+    gauge(
+        "atoll_collection_lag_seconds",
+        "How long the oldest tombstones have waited.",
+        |it, out| {
+            out.one(it.status.collection_lag_ms / 1000);
+        },
+    ),
     gauge("atoll_disk_bytes", "Bytes that the node has on its disk.", |it, out| {
         out.one(it.status.disk_bytes);
     }),

@@ -32,6 +32,11 @@ impl Planned<'_> {
     pub(super) async fn hand_over(&self) -> Result<Forward, Failure> {
         let Planned { node, change, due, place, quorum, .. } = self;
         let due = *due;
+        if change.expired_by_ms.is_some() {
+            // another node would take it for a delete of everything
+            let detail = "only an owner deletes expired values";
+            return Err(Failure::refused(ErrorCode::NoOwnerReachable, detail));
+        }
         let is_owner = place.owners(place.bucket_n()).contains(node.id());
         if change.request.hops >= HOPS_MAX {
             if quorum.sloppy() && !is_owner {

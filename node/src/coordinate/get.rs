@@ -24,7 +24,7 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use atoll_antientropy::{Context, State};
+use atoll_antientropy::{Context, Floor, Replica, State};
 use atoll_ring::{NodeId, Outcome as Verdict, OwnerSet, Quorum, Tally, Vote};
 use atoll_transport::Boxed;
 use atoll_wire::{
@@ -41,6 +41,7 @@ use super::{
     response_tracker::is_open,
 };
 use crate::{
+    collection::floors::KeyFloor,
     coordinate::peer_latency::Leg,
     node::{Due, Node},
     replica::{self, Known, fence},
@@ -56,7 +57,7 @@ mod repair;
 mod replica_selection;
 mod reply;
 
-use fetch::{Fetched, Held};
+use fetch::{Answer, Fetched, Held};
 pub(crate) use large::LargeReads;
 use large::{LARGE_BYTES, Room};
 
@@ -96,7 +97,7 @@ pub(super) async fn read_state(
     place: &Place,
     reader: Reader,
     due: Due,
-) -> Result<State, Failure> {
+) -> Result<Replica, Failure> {
     let (read, joined) = read(node, place.clone(), reader, due).await?;
     let heard = joined.clone();
     drop(read.found(joined)); // whoever was behind is mended as after any read
@@ -110,7 +111,7 @@ async fn read(
     mut place: Place,
     reader: Reader,
     due: Due,
-) -> Result<(Box<Read>, State), Failure> {
+) -> Result<(Box<Read>, Replica), Failure> {
     let mut plans = 1;
     let mut room = None;
     loop {
@@ -161,7 +162,7 @@ impl Reader {
 /// What came of one plan of a read.
 enum Outcome {
     /// Enough have answered, and this is what they know.
-    Read(Box<Read>, State),
+    Read(Box<Read>, Replica),
     Failed(Failure),
     /// Everybody who could be asked knows less than the session has seen.
     KnowsTooLittle(Failure),
@@ -192,8 +193,7 @@ struct Read {
     /// Owners that gave no answer and for whom nobody was asked yet.
     vacant: VecDeque<NodeId>,
     asked: FuturesUnordered<Boxed<(Who, Fetched)>>,
-    /// States as they came, canonical bytes; empty = the owner has none.
-    answers: Vec<(Who, Bytes)>,
+    answers: Vec<(Who, Answer)>,
     /// What the client shall know to be repaired.
     repaired: Vec<u32>,
     /// Somebody has refused because of a view that we have not seen.
@@ -424,10 +424,14 @@ impl Read {
         self.node.note(self.due, Deed::OwnCopyRead);
         let after = self.node.clock().now() - asked;
         self.node.peer_latencies().add(self.node.id(), Leg::Fetch, after);
+        let floor = match who {
+            Who::Owner(_) => KeyFloor::of(&self.node, &self.place.row).held,
+            Who::StandIn(..) => Floor::NONE,
+        };
         let fetched = match (known, who) {
             (Ok((Known::Corrupt, _)), _) => Fetched::Corrupt,
             (Ok((Known::Nothing, _)), Who::StandIn(..)) => Fetched::Nothing,
-            (Ok((Known::Nothing, doubt)), Who::Owner(_)) => Fetched::of(Bytes::new(), doubt),
+            (Ok((Known::Nothing, doubt)), Who::Owner(_)) => Fetched::of(Bytes::new(), floor, doubt),
             (Ok((Known::State(record), _)), _)
                 if self.room.is_none() && record.bytes.len() > LARGE_BYTES =>
             {
@@ -437,7 +441,7 @@ impl Read {
                 if matches!(who, Who::Owner(_)) {
                     self.own = Some(Held { state, bytes: bytes.clone() });
                 }
-                Fetched::of(bytes, doubt)
+                Fetched::of(bytes, floor, doubt)
             }
             (Ok((Known::Same, _)) | Err(_), _) => Fetched::Refused,
         };
@@ -588,10 +592,12 @@ impl Read {
     }
 
     /// What an answer knows, if that matters.
-    fn learn(&mut self, state: &Bytes) {
-        if !self.reader.to_know.is_empty()
-            && let Some(state) = self.node.decoded(self.place.bucket, state)
-        {
+    fn learn(&mut self, answer: &Answer) {
+        if self.reader.to_know.is_empty() {
+            return;
+        }
+        self.known.join(answer.floor.context());
+        if let Some(state) = self.node.decoded(self.place.bucket, &answer.state) {
             self.known.join(state.context());
         }
     }

@@ -154,7 +154,7 @@ async fn has_value(
     let place = Place { key, row: row.clone(), ..place.clone() };
     let to_know = atoll_antientropy::Context::new();
     let reader = Reader { quorum, repair: Repair::Async, in_session: false, to_know };
-    let state = read_state(node, &place, reader, due).await?;
+    let state = read_state(node, &place, reader, due).await?.state;
     Ok(state.has_value(node.clock().wall_ms()))
 }
 

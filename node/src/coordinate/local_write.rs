@@ -4,7 +4,7 @@
 //! read the copy in between. The own copy is the record of an owner, or the hint of a fallback that coordinates.
 
 use atoll_antientropy::{
-    CausalPart, Context, DotNote, Event, Refused, SESSIONS_FREE, Stamp, State,
+    CausalPart, Context, DotNote, Event, Kind, Refused, Replica, SESSIONS_FREE, Stamp, State,
 };
 use atoll_ring::{NodeId, Quorum};
 use atoll_wire::{
@@ -18,6 +18,7 @@ use super::{
     write::{Change, Planned},
 };
 use crate::{
+    collection::floors::{self, KeyFloor},
     membership::startup,
     replica::{self, Before, fence},
     storage::{commit::Ticket, record::Note, summary::Summary},
@@ -47,7 +48,7 @@ impl Seat {
 pub(super) struct Turn {
     pub(super) event: Event,
     /// What goes to the other owners: the change, or all that is known here.
-    pub(super) delta: State,
+    pub(super) delta: Replica,
     pub(super) on_disk: Ticket,
 }
 
@@ -80,6 +81,14 @@ impl Planned<'_> {
             _ => Ok(self
                 .own_copy(|_| None)?
                 .map_or_else(Context::new, |own| own.state.context().clone())),
+        }
+    }
+
+    /// The floor of the own copy. A hint has none.
+    pub(super) fn own_floor(&self) -> KeyFloor {
+        match self.seat {
+            Seat::Owner => KeyFloor::of(self.node, &self.place.row),
+            Seat::StandsInFor(_) => KeyFloor::default(),
         }
     }
 
@@ -120,29 +129,37 @@ impl Planned<'_> {
             Some(own) => own,
             None => self.copy_to_change(&prior)?,
         };
-        let (note, summary, bytes, mut state) = match own {
+        let (note, summary, bytes, state) = match own {
             None => (None, None, 0, State::unknown(self.place.kind)),
             Some(Before { note, state, summary, bytes }) => (note, Some(summary), bytes, state),
         };
         let mut before = Size { bytes, siblings: state.siblings(), elements: state.elements() };
-        if let Some(others) = prior.others {
-            state.join(others);
-            before.bytes = state.encode().len();
-        }
-        if !state.context().covers(&prior.to_know) {
+        let own = match prior.others {
+            Some(others) => {
+                let joined = self.own_floor().join(state, others)?;
+                before.bytes = joined.state.encode().len();
+                joined
+            }
+            None => Replica { state, floor: self.own_floor().held },
+        };
+        if !own.knows(&prior.to_know) {
             let detail = "the record was found to be damaged; others are asked for what it held";
             return Err(Failure::refused(ErrorCode::StaleView, detail)); // planned again
         }
+        let Replica { mut state, floor } = own;
         self.takes_sessions(&state)?;
         let (event, note) =
             self.next_event(note.as_ref().and_then(Note::dot), &state, prior.seen.as_ref())?;
         // a change that is refused from here on leaves its counter unused: nothing carries it
-        let delta = self.delta(&state, prior.seen.as_ref(), event)?;
+        let seen = prior.seen.map(|seen| floor.without_collected(seen, &state));
+        let delta = self.delta(&state, seen.as_ref(), event)?;
         state.join(delta.clone());
         self.check_limits(&before, &state)?;
         let on_disk = self.queue(&note, summary, &state)?;
         // a reader that is shown the change at an owner is to be shown there, too, what its writer's session had seen before
-        let delta = if delta.context().covers(&prior.after) { delta } else { state };
+        // and expiry covers what the living siblings had replaced, so these must come with it
+        let is_enough = delta.context().covers(&prior.after) && self.change.expired_by_ms.is_none();
+        let delta = if is_enough { delta.into() } else { Replica { state, floor } };
         Ok(Turn { event, delta, on_disk })
     }
 
@@ -189,7 +206,8 @@ impl Planned<'_> {
             event.after = own.last().map_or(0, |known| known.hi);
         }
         let known = |context: &Context| context.contains(&event.dot());
-        let is_known_here = known(state.context());
+        let is_known_here =
+            known(state.context()) || floors::is_fenced(node, &self.place.row, &event.dot());
         if !is_known_here && !seen.is_some_and(known) {
             return Ok((event, note));
         }
@@ -210,6 +228,13 @@ impl Planned<'_> {
 
     /// What the change makes of the state: to be joined here and at every other owner.
     fn delta(&self, state: &State, seen: Option<&Context>, event: Event) -> Result<State, Failure> {
+        if let Some(wall_ms) = self.change.expired_by_ms {
+            let nothing = || Failure::refused(ErrorCode::NothingThere, "no value has expired");
+            return match mutation::is_on(Mutation::ExpireAll) && state.kind() == Kind::Register {
+                true => Ok(State::delete(state.context(), event)),
+                false => state.expire(wall_ms, &event).ok_or_else(nothing),
+            };
+        }
         let wall_ms = self.node.clock().wall_ms();
         let at = self.node.hybrid_clock().stamp(wall_ms);
         let stamp = Stamp { event, at, wall_ms, operation: self.due.operation };

@@ -6,7 +6,7 @@
 //! With a context, and in a session, the own copy must know all that the client has seen: if it does not, others are asked
 //! until it does.
 
-use atoll_antientropy::{Context, Kind, Operation, State};
+use atoll_antientropy::{Context, Kind, Operation, Replica};
 use atoll_ring::{Level, Quorum, QuorumRequest};
 use atoll_wire::{Deed, ErrorCode, Failure, Repair};
 
@@ -16,9 +16,10 @@ use super::{
 };
 
 /// What is known beside the own copy when the key's turn comes.
+#[derive(Default)]
 pub(super) struct PriorRead {
     /// What others hold, if they were asked.
-    pub(super) others: Option<State>,
+    pub(super) others: Option<Replica>,
     /// What the change may take away; none = all that is known by then.
     pub(super) seen: Option<Context>,
     /// What the writer's session has seen: whoever takes in the change shall know that too.
@@ -30,6 +31,9 @@ pub(super) struct PriorRead {
 impl Planned<'_> {
     /// Looks as far as the change asks for.
     pub(super) async fn read_before(&self) -> Result<PriorRead, Failure> {
+        if self.change.expired_by_ms.is_some() {
+            return Ok(PriorRead::default());
+        }
         let (operation, kind) = (&self.change.operation, self.place.kind);
         let takes_away = operation.takes_away(kind);
         let after = self.session.clone().unwrap_or_default();
@@ -38,7 +42,7 @@ impl Planned<'_> {
             let found = self.read_enough(to_know.clone()).await?;
             self.node.note(self.due, Deed::ReadFirst);
             return Ok(PriorRead {
-                seen: Some(found.context().clone()),
+                seen: Some(found.state.context().clone()),
                 others: Some(found),
                 after,
                 to_know,
@@ -58,7 +62,7 @@ impl Planned<'_> {
     }
 
     /// Reads so many owners that every write acknowledged by `w` of them is seen.
-    async fn read_enough(&self, to_know: Context) -> Result<State, Failure> {
+    async fn read_enough(&self, to_know: Context) -> Result<Replica, Failure> {
         let (n, w) = (self.quorum.n(), self.quorum.w());
         let r = Level::Count(self.quorum.r().max(n - w + 1));
         let quorum = self.read_quorum(r, false)?;
@@ -66,7 +70,7 @@ impl Planned<'_> {
         let found = Box::pin(read_state(self.node, &self.place, reader, self.due)).await;
         let found = found.map_err(before_the_removal)?;
         // as of 1970, when nothing had expired: what nobody is shown any more still takes room, and can be deleted
-        if matches!(self.change.operation, Operation::Clear) && !found.has_value(0) {
+        if matches!(self.change.operation, Operation::Clear) && !found.state.has_value(0) {
             let detail = "the key has no value, so there is nothing to delete";
             return Err(Failure::refused(ErrorCode::NothingThere, detail));
         }
@@ -74,11 +78,12 @@ impl Planned<'_> {
     }
 
     /// Asks others if the own copy does not know all of this.
-    async fn read_beyond(&self, to_know: &Context) -> Result<Option<State>, Failure> {
+    async fn read_beyond(&self, to_know: &Context) -> Result<Option<Replica>, Failure> {
         if to_know.is_empty() {
             return Ok(None);
         }
-        if self.own_context()?.covers(to_know) {
+        let missing = to_know.without(&self.own_context()?);
+        if missing.is_empty() || self.own_floor().held.context().covers(&missing) {
             return Ok(None);
         }
         let quorum = self.read_quorum(Level::Count(1), self.quorum.sloppy())?;

@@ -10,10 +10,12 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use atoll_antientropy::{Context, Event, State};
+use atoll_antientropy::{Context, Event, Replica};
 use atoll_ring::{NodeId, Outcome as Verdict, Quorum, Vote};
 use atoll_transport::Boxed;
-use atoll_wire::{Ack, Deed, Effect, ErrorCode, Failure, Outcome, Receipt, Replicate, Stored};
+use atoll_wire::{
+    Ack, Deed, DotParts, Effect, ErrorCode, Failure, Outcome, Receipt, Replicate, Stored,
+};
 use bytes::Bytes;
 use futures_util::{
     FutureExt as _,
@@ -60,7 +62,7 @@ pub(super) struct Replication {
     tracker: ResponseTracker,
     /// Who else may stand in.
     fallbacks: Fallbacks,
-    delta: State,
+    delta: Replica,
     state: Bytes,
     steps: FuturesUnordered<Boxed<Step>>,
     /// How many were asked for an fsynced copy and have not refused.
@@ -126,7 +128,7 @@ impl Replication {
             queued: Some(now),
             tracker,
             fallbacks,
-            state: Bytes::from(delta.encode()),
+            state: Bytes::from(delta.state.encode()),
             delta,
             steps: FuturesUnordered::new(),
             fsyncs: 0,
@@ -224,7 +226,7 @@ impl Replication {
         } else {
             let Seat::StandsInFor(_) = self.seat else { return None };
             let owner = self.place.first_owner();
-            let kept = node.hints().keep(owner, row, &self.delta);
+            let kept = node.hints().keep(owner, row, &self.delta.state);
             (Seat::StandsInFor(owner), kept.ok().flatten())
         };
         self.seat = seat;
@@ -258,11 +260,17 @@ impl Replication {
         self.steps.push(step);
     }
 
+    fn dot(&self) -> DotParts {
+        (self.event.actor.node, self.event.actor.incarnation, self.event.counter)
+    }
+
     fn replicate(&self, ack: Ack, hint_for: Option<NodeId>) -> Replicate {
         Replicate {
             key: self.place.key.clone(),
             ack,
             hint_for: hint_for.map(|owner| owner.0),
+            event: Some(self.dot()),
+            floor: self.delta.floor.clone(),
             state: self.state.clone(),
         }
     }
@@ -319,7 +327,7 @@ impl Replication {
         let context = self.place.seal(&self.node, &known, &[event.dot()]);
         let answer = match verdict {
             Verdict::Won => {
-                let dot = (event.actor.node, event.actor.incarnation, event.counter);
+                let dot = self.dot();
                 Ok(Stored { context, session: session.unwrap_or_default(), dot, receipt })
             }
             Verdict::Lost if self.left_behind => Err(self.not_met(ErrorCode::StaleView, receipt)),
@@ -523,13 +531,13 @@ impl Replication {
         if owner == self.node.id() || !self.hinted.insert(owner) {
             return; // our own disk failed and the node stops; or it is kept already
         }
-        if let Err(failure) = self.node.takes_change(self.delta.is_tombstone()) {
+        if let Err(failure) = self.node.takes_change(self.delta.state.is_tombstone()) {
             if failure.code == ErrorCode::ReadOnly {
                 self.tracker.unhinted(owner); // a hint takes room like any write
             }
             return;
         }
-        match self.node.hints().keep(owner, &self.place.row, &self.delta) {
+        match self.node.hints().keep(owner, &self.place.row, &self.delta.state) {
             Ok(Some(kept)) => {
                 self.steps.push(own_step(&self.node, Who::Hint(owner), Ack::Durable, kept));
             }

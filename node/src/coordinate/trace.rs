@@ -145,6 +145,8 @@ fn place_in(reply: &mut Reply) -> Option<&mut Option<Box<Trace>>> {
         | Reply::Raft(_)
         | Reply::Copied(_)
         | Reply::Covering(_)
+        | Reply::Collected(_)
+        | Reply::Remains(_)
         | Reply::Scanned(_)
         | Reply::Batched(_)
         | Reply::Recalled(_)

@@ -17,12 +17,15 @@
 use std::{sync::Arc, time::Duration};
 
 use atoll_antientropy::{Context, Operation};
-use atoll_ring::Quorum;
-use atoll_wire::{Deed, Effect, ErrorCode, Failure, Reply, Stored, Write, limits::TTL_MS_MAX};
+use atoll_ring::{Level, Quorum, QuorumRequest};
+use atoll_wire::{
+    BucketId, Deed, Effect, ErrorCode, Failure, Reply, Stored, Write, limits::TTL_MS_MAX,
+};
+use bytes::Bytes;
 
 use super::{
-    PLANS_MAX, Place, fallbacks::Fallbacks, forward::Forward, local_write::Seat, planned_in_vain,
-    replicate::Replication, response_tracker::ResponseTracker,
+    HOP_LIMIT, PLANS_MAX, Place, fallbacks::Fallbacks, forward::Forward, local_write::Seat,
+    planned_in_vain, replicate::Replication, response_tracker::ResponseTracker, trace::Traced,
 };
 use crate::{
     node::{Due, Local, Node},
@@ -34,6 +37,8 @@ use crate::{
 pub(crate) struct Change {
     pub(crate) request: Write,
     pub(crate) operation: Operation,
+    /// If it is the node's own delete of what has expired by this time. It takes away nothing else.
+    pub(crate) expired_by_ms: Option<u64>,
 }
 
 impl Change {
@@ -54,7 +59,7 @@ impl Change {
                 Some(ttl) => *expires_ms = Some(node.clock().wall_ms().saturating_add(ttl)),
             }
         }
-        Ok(Change { request, operation })
+        Ok(Change { request, operation, expired_by_ms: None })
     }
 
     /// About as many bytes as a state of it alone has.
@@ -85,6 +90,19 @@ pub(crate) async fn write(node: Arc<Node>, request: Write, due: Due) -> Reply {
             crate::node::failed(failure)
         }
     }
+}
+
+/// Deletes the expired values of a key that this node owns. The other owners hear of it as of any delete. Whether there were any,
+/// and the delete is fsynced.
+pub(crate) async fn expire(node: &Arc<Node>, bucket: BucketId, key: Bytes) -> bool {
+    let expired_by_ms = node.hybrid_clock().past_for_most_ms(&**node.clock(), node.others().len());
+    let (w, sloppy) = (Some(Level::Count(1)), Some(false));
+    let quorum = QuorumRequest { w, dw: w, sloppy, ..QuorumRequest::default() };
+    let request = Write::new(key, quorum, &Operation::Clear);
+    let change = Change { request, operation: Operation::Clear, expired_by_ms };
+    let deadline = node.clock().now() + HOP_LIMIT;
+    let due = Due { deadline, operation: 0, bucket, traced: Traced::No };
+    expired_by_ms.is_some() && try_write(node, change, due).await.is_ok()
 }
 
 enum Answer {
@@ -152,7 +170,9 @@ async fn try_planned(node: &Arc<Node>, change: &Change, due: Due) -> Result<Answ
     node.note(due, Deed::TurnBegun);
     let turn = write.take_turn(prior, too_early)?;
     node.note(due, Deed::Queued);
-    node.count_write();
+    if change.expired_by_ms.is_none() {
+        node.count_write();
+    }
     Replication::start(write, turn, tracker, fallbacks).until_decided().await.map(Answer::Stored)
 }
 
@@ -173,7 +193,8 @@ impl<'a> Planned<'a> {
     /// Whether this node may make the change: its disk has room, and its clock is right if that matters.
     fn is_taken_here(&self) -> Result<(), Failure> {
         let (node, operation) = (self.node, &self.change.operation);
-        let stamps = match operation.goes_by_time(self.place.kind) {
+        let is_expiry = self.change.expired_by_ms.is_some();
+        let stamps = match operation.goes_by_time(self.place.kind) && !is_expiry {
             true => node.hybrid_clock().check(node.id(), &**node.clock()),
             false => Ok(()),
         };

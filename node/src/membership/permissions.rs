@@ -12,7 +12,7 @@ use std::{
 use atoll_transport::{Caller, Holder};
 use atoll_wire::{
     Access, AccessChange, BucketId, Certificates, Change, ErrorCode, Failure, Grant, Granted,
-    Right, Role, Write,
+    Right, Role, Write, limits::RETIRED_BUCKETS_MAX,
 };
 
 use crate::node::Local;
@@ -20,9 +20,9 @@ use crate::node::Local;
 /// So many answers are remembered; then all are forgotten. Each takes about 50 bytes.
 const REMEMBERED_MAX: usize = 1 << 14;
 
-/// Buckets that one grant of `manage` may have made, dropped ones included. A cluster has room for about a thousand
-/// ([`atoll_wire::limits::BUCKETS_MAX`]), for ever, so nobody but an operator may use up more than an eighth.
-pub const BUCKETS_PER_GRANT_MAX: usize = 128;
+/// Living buckets that one grant of `manage` may have. A cluster has room for about a thousand
+/// ([`atoll_wire::limits::BUCKETS_MAX`]), so nobody but an operator may use up more than an eighth.
+const BUCKETS_PER_GRANT_MAX: usize = 128;
 
 /// What users may do with buckets, as far as it was asked for since the grants changed.
 #[derive(Default)]
@@ -85,9 +85,13 @@ pub(crate) fn may_change(node: &Local, caller: &Caller, change: &Change) -> Resu
             if access.right(&who.name, name).is_some() && registry.resolve(name).is_ok() {
                 return Ok(()); // nothing is made: it is there as wanted, or that is the answer
             }
+            // ids of dropped buckets stay for ever, and the second half of their room is for operators
+            let is_crowded = registry.retired().len() >= RETIRED_BUCKETS_MAX / 2;
             let made = |grant: &Grant| match &grant.what {
                 Granted::Right(_, buckets) => {
-                    let names = registry.entries().map(|(_, entry)| &entry.definition.name);
+                    let counted =
+                        registry.entries().filter(|(_, entry)| !entry.dropped || is_crowded);
+                    let names = counted.map(|(_, entry)| &entry.definition.name);
                     names.filter(|name| buckets.covers(name.as_str())).count()
                 }
                 Granted::Role(_) => 0,
@@ -98,7 +102,7 @@ pub(crate) fn may_change(node: &Local, caller: &Caller, change: &Change) -> Resu
                 None => Err(missing(node, caller, Right::Manage, name)),
                 Some(made) if made >= BUCKETS_PER_GRANT_MAX => {
                     let detail = format!(
-                        "the grant by which {} may make `{name}` has {made} buckets, dropped ones included, and no grant may have more \
+                        "the grant by which {} may make `{name}` has {made} buckets, and no grant may have more \
                          than {BUCKETS_PER_GRANT_MAX}; use one of them, or ask an operator to create it",
                         who.name
                     );

@@ -9,10 +9,10 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
 };
 
-use atoll_antientropy::{Actor, Kind, Secret, Standing, State};
+use atoll_antientropy::{Actor, Kind, Replica, Secret, Standing, State};
 use atoll_ring::{NodeId, Partition, View};
 use atoll_transport::Caller;
-use atoll_wire::{BucketId, Envelope, ErrorCode, Failure, Role, limits::TIMEOUT_MS_MAX};
+use atoll_wire::{BucketId, Envelope, ErrorCode, Failure, Fetched, Role, limits::TIMEOUT_MS_MAX};
 use bytes::Bytes;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
@@ -23,6 +23,7 @@ use super::{MENDS_MAX, Parts, Past};
 use crate::{
     audit::AuditLog,
     clock::Clock,
+    collection::{Collection, floors::Floors},
     coordinate::{
         fair_share::FairShares, get::LargeReads, hedge::Hedge, load_shedding::LoadShedder,
         peer_latency::PeerLatencies, request_stats::RequestStats, session_quota::SessionQuotas,
@@ -83,6 +84,8 @@ pub struct Local {
     pub(super) disk_space: DiskSpace,
     pub(super) doubt: Doubt,
     pub(super) hints: Hints,
+    floors: Floors,
+    collection: Collection,
     pub(super) scrubbed: Scrubbed,
     pub(super) failure_detector: FailureDetector,
     pub(super) repair: Repair,
@@ -155,6 +158,8 @@ impl Local {
             disk_space: DiskSpace::of(disk.clone()),
             doubt: Doubt::open(disk.clone(), clock.now())?,
             hints: Hints::open(disk.clone(), parts.hint_limits)?,
+            floors: Floors::open(disk.clone(), view, *id)?,
+            collection: Collection::new(parts.collection_period),
             scrubbed: Scrubbed::default(),
             repair,
             hedge: Hedge::default(),
@@ -341,6 +346,14 @@ impl Local {
         &self.hints
     }
 
+    pub(crate) fn floors(&self) -> &Floors {
+        &self.floors
+    }
+
+    pub(crate) fn collection(&self) -> &Collection {
+        &self.collection
+    }
+
     pub(crate) fn scrubbed(&self) -> &Scrubbed {
         &self.scrubbed
     }
@@ -516,6 +529,15 @@ impl Local {
     pub(crate) fn decoded(&self, bucket: BucketId, state: &Bytes) -> Option<State> {
         let decoded = State::decode(state).ok()?;
         (Some(decoded.kind()) == self.kind_of(bucket)).then_some(decoded)
+    }
+
+    /// What an owner holds by its answer to a fetch; none if that is no state of a key of this bucket.
+    pub(crate) fn fetched(&self, bucket: BucketId, fetched: &Fetched) -> Option<Replica> {
+        let state = match fetched.known {
+            true => self.decoded(bucket, &fetched.state)?,
+            false => State::unknown(self.kind_of(bucket)?),
+        };
+        Some(Replica { state, floor: fetched.floor.clone() })
     }
 
     /// The envelope of a message of ours about the default bucket.

@@ -14,7 +14,7 @@ use tokio::{sync::watch, time::Instant};
 
 use super::Node;
 use crate::{
-    audit, backup,
+    audit, backup, collection,
     coordinate::{
         explain::explain,
         fair_share::{Share, Turn},
@@ -158,7 +158,10 @@ impl Node {
             return Answer::Now(failed(self.not_yet()));
         }
         // what nodes ask for themselves has no number, and whoever watches the ring or asks how we are wants nothing served
-        if envelope.operation != 0 && !at_any_time && !matches!(request, Request::Backup(_)) {
+        if envelope.operation != 0
+            && !at_any_time
+            && !matches!(request, Request::Backup(_) | Request::Remains(_))
+        {
             self.repair.served(now);
         }
         match request {
@@ -253,7 +256,13 @@ impl Node {
             Request::CompareRoots(_) | Request::Compare(_) | Request::Entries(_) => {
                 Answer::Now(repair::answer::answer(&self, caller, &envelope, &request))
             }
+            Request::Collect(asked) => {
+                Answer::Later(Box::pin(collection::member::answer(self, envelope.epoch, asked)))
+            }
             // what operators ask for
+            Request::Remains(asked) => {
+                Answer::Now(collection::remains::answer(&self, envelope.bucket, &asked))
+            }
             Request::Faults(asked) => Answer::Now(faults::answer(&self, &asked)),
             Request::Backup(asked) => Answer::Later(Box::pin(backup::answer(self, asked))),
             Request::Dump(asked) => Answer::Now(dump::dump(&self, &asked)),
@@ -420,7 +429,7 @@ impl Node {
         if self.knows_enough(&envelope, owner, key) && !envelope.trace {
             return serve(self, envelope, due);
         }
-        let is_unheard_of = self.buckets.known(envelope.bucket).is_none();
+        let is_unheard_of = self.buckets.is_unheard_of(envelope.bucket);
         let is_behind = self.is_behind(&envelope, owner, key);
         Answer::Later(Box::pin(async move {
             let tracing = envelope.trace.then(|| Tracing::begin(&self, self.clock.now()));
@@ -448,7 +457,7 @@ impl Node {
 
     /// Whether this node knows the bucket, and as much of the ring as whoever has planned a request about a key.
     pub(crate) fn knows_enough(&self, envelope: &Envelope, owner: NodeId, key: &[u8]) -> bool {
-        self.buckets.known(envelope.bucket).is_some() && !self.is_behind(envelope, owner, key)
+        !self.buckets.is_unheard_of(envelope.bucket) && !self.is_behind(envelope, owner, key)
     }
 
     /// Until when an answer to this is of use.

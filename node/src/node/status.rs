@@ -9,6 +9,8 @@ use super::Node;
 
 impl Node {
     pub(super) fn status(&self) -> NodeStatus {
+        let tombstones = self.repair.trees.tombstones(None);
+        let collection = self.collection().status(self);
         NodeStatus {
             node: self.id.0,
             incarnation: self.incarnation(),
@@ -34,7 +36,7 @@ impl Node {
             )
             .unwrap_or(u32::MAX),
             keys_in_doubt: self.doubt.key_count() as u64,
-            tombstones: self.repair.trees.tombstones(),
+            tombstones: tombstones.to_collect + tombstones.permanent,
             scrubbed: self.scrubbed.rows(),
             scrubs: self.scrubbed.scrubs(),
             hints: self.hints.total(),
@@ -53,6 +55,10 @@ impl Node {
             reads_behind: self.request_stats.reads_behind(),
             peers: self.failure_detector.status(|peer| self.hints.count(peer)),
             unheard: self.unheard(),
+            collected: collection.collected,
+            expired: collection.expired,
+            collection_lag_ms: collection.lag_ms,
+            collection_obstacle: collection.obstacle,
         }
     }
 

@@ -104,6 +104,7 @@ impl Node {
         self.peer_commits.follow(&next);
         self.hybrid_clock.follow(&others);
         self.watches().look_at_all();
+        self.floors().follow(&next, self.id);
         self.repair.follow(&next)?;
         for other in others.into_iter().filter(|other| before.member(*other).is_none()) {
             self.spawn(failure_detector::watch(self.clone(), other));

@@ -1,6 +1,6 @@
 //! Bootstrap: a joining owner copies each partition in which it takes a seat, from whoever held the seat.
 //!
-//! A copy asks for what the source knows to be damaged, then for the parts in which the trees differ, page by page. When
+//! A copy asks for what the source knows to be damaged, then for the parts in which the trees differ, page by page, and takes its floors. When
 //! all of it is here, fsynced, the session is done. A source that is away, behind or in doubt is asked again later; the
 //! copy goes on where it was. A copy whose session is over, or that shall come from others by now, is dropped.
 
@@ -25,11 +25,15 @@ use super::{
     join::{Refused, join},
 };
 use crate::{
+    collection::catch_up::{self, Compare},
     node::{Local, Node},
     replica::buckets::{gossip, of_row},
     storage::rows,
     strong::moves,
-    testing::faulty_store::Step,
+    testing::{
+        faulty_store::Step,
+        mutation::{self, Mutation},
+    },
 };
 
 /// Parts of one partition that are copied at the same time.
@@ -230,12 +234,24 @@ async fn copy_from(
     open.parts = Some(parts);
     outcomes.into_iter().collect::<Result<(), Stop>>()?;
     if open.damaged.is_empty() {
-        return Ok(());
+        return take_floors(node, job, source).await;
     }
     // once more, later: by then they may be mended
     let damaged = std::mem::take(&mut open.damaged);
     open.parts = Some(damaged.into_iter().map(|token| Part::of((token, token))).collect());
     Err(Stop::Later(source))
+}
+
+/// Takes the source's floors, which stand for the tombstones that it has collected.
+async fn take_floors(node: &Arc<Node>, job: &Job, source: NodeId) -> Result<(), Stop> {
+    if mutation::is_on(Mutation::CopyWithoutFloor) {
+        return Ok(());
+    }
+    let partition = BTreeSet::from([job.partition]);
+    match catch_up::with(node, source, &partition, Compare::IfBehind).await == partition {
+        true => Ok(()),
+        false => Err(Stop::Later(source)),
+    }
 }
 
 /// The tokens of the rows of which the source knows that they were damaged. They may not be in its tree. That it answers
@@ -307,7 +323,7 @@ async fn join_page(
     source: NodeId,
     page: &[DumpedRow],
 ) -> Result<(), Stop> {
-    if page.iter().any(|one| node.buckets().known(of_row(&one.row)).is_none()) {
+    if page.iter().any(|one| node.buckets().is_unheard_of(of_row(&one.row))) {
         gossip::pull(node, source, node.clock().now() + CALL_LIMIT).await;
     }
     let mut ticket = None;
@@ -326,7 +342,7 @@ async fn join_page(
         let began = node.clock().now();
         ticket = Some(join(node, job, slice).map_err(|refused| match refused {
             Refused::Over => Stop::Over,
-            Refused::NoRoom => Stop::Later(node.id()),
+            Refused::NotNow => Stop::Later(node.id()),
             Refused::Nonsense => {
                 tracing::warn!(%source, partition = %job.partition, "sent rows that make no sense");
                 Stop::Later(source)

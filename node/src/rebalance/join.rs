@@ -1,12 +1,13 @@
 //! A page is joined into the own copy: all its rows in one batch.
 
-use atoll_antientropy::Kind;
+use atoll_antientropy::{Kind, Replica};
 use atoll_ring::Token;
 use atoll_wire::{Ack, DumpedRow, limits::KEY_BYTES_MAX};
 use bytes::Bytes;
 
 use super::job::Job;
 use crate::{
+    collection::floors::KeyFloor,
     node::Local,
     replica::{self, buckets::of_row, fence},
     storage::{Space, Write, commit::Ticket, record::Record, rows},
@@ -17,8 +18,8 @@ use crate::{
 pub(super) enum Refused {
     /// The copy is not wanted any more.
     Over,
-    /// There is no room, or the storage failed.
-    NoRoom,
+    /// There is no room, the storage failed, or a floor is awaited.
+    NotNow,
     /// These are no rows of this partition, or no states.
     Nonsense,
 }
@@ -29,7 +30,7 @@ pub(super) fn join(node: &Local, job: &Job, page: &[DumpedRow]) -> Result<Ticket
     if !job.is_wanted(node) {
         return Err(Refused::Over);
     }
-    node.takes_writes().map_err(|_| Refused::NoRoom)?;
+    node.takes_writes().map_err(|_| Refused::NotNow)?;
     let states = page.iter().filter_map(|one| Some((&one.row, one.state.as_ref()?)));
     let mut incoming = Vec::with_capacity(page.len());
     for (row, state) in states {
@@ -46,17 +47,23 @@ pub(super) fn join(node: &Local, job: &Job, page: &[DumpedRow]) -> Result<Ticket
         incoming.push((row, node.decoded(bucket, state).ok_or(Refused::Nonsense)?));
     }
     let mut writes = Vec::with_capacity(2 * incoming.len());
-    let view = node.view();
+    let (view, mut is_whole) = (node.view(), true);
     for (row, incoming) in incoming {
         if incoming.kind() == Kind::Strong {
             let n = node.buckets().copies(of_row(row));
             if !moves::sources(&view, node.id(), job.partition, n).is_empty() {
                 let copied = owner::copied(node, row, Kept(incoming));
-                writes.extend(copied.map_err(|_| Refused::NoRoom)?);
+                writes.extend(copied.map_err(|_| Refused::NotNow)?);
             }
             continue;
         }
-        let own = replica::read(node, row).map_err(|_| Refused::NoRoom)?;
+        let incoming = Replica::from(incoming);
+        if !KeyFloor::of(node, row).is_irrelevant_to(&incoming) {
+            is_whole &= replica::join(node, row, incoming, Ack::Written).is_ok();
+            continue;
+        }
+        let incoming = incoming.state;
+        let own = replica::read(node, row).map_err(|_| Refused::NotNow)?;
         let (note, before, state) = match own {
             None => (None, None, incoming),
             Some(record) => {
@@ -76,7 +83,8 @@ pub(super) fn join(node: &Local, job: &Job, page: &[DumpedRow]) -> Result<Ticket
         writes.push(Write { space: Space::Data, row: row.clone(), value: Some(sealed.value) });
         writes.push(after.write(row));
     }
-    Ok(node.disk().write(writes, Ack::Written))
+    let written = node.disk().write(writes, Ack::Written); // in any case: the trees have them
+    if is_whole { Ok(written) } else { Err(Refused::NotNow) }
 }
 
 /// Whether this is the name of a row of the job's partition.

@@ -109,6 +109,12 @@ impl Doubt {
         self.state().keys.contains_key(row)
     }
 
+    /// Whether this key could be put in doubt by itself.
+    pub(crate) fn has_room_for(&self, row: &Bytes) -> bool {
+        let state = self.state();
+        state.keys.len() < self.keys_max || state.keys.contains_key(row)
+    }
+
     /// How many keys are in doubt by themselves.
     pub(crate) fn key_count(&self) -> usize {
         self.state().keys.len()
@@ -348,10 +354,7 @@ impl Doubt {
     ) {
         let gone = |space| Write { space, row: row.clone(), value: None };
         let mut writes = vec![gone(Space::Data), gone(Space::Digests)];
-        let full = {
-            let state = self.state();
-            state.keys.len() >= self.keys_max && !state.keys.contains_key(row)
-        };
+        let full = !self.has_room_for(row);
         match rows::partition_of_data(row) {
             Some(partition) if full && !owners.is_empty() => {
                 writes.extend(self.begin("many records are damaged", [(partition, owners)], now));

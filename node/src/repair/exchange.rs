@@ -17,8 +17,9 @@ use std::{
     time::Duration,
 };
 
-use atoll_antientropy::merkle::{
-    Differing, Entries as Fingerprints, Place, Places, Tree, Unmatched as Keys, Width,
+use atoll_antientropy::{
+    Kind,
+    merkle::{Differing, Entries as Fingerprints, Place, Places, Tree, Unmatched as Keys, Width},
 };
 use atoll_ring::{NodeId, Owners, Partition, Token, seats};
 use atoll_wire::{
@@ -37,6 +38,7 @@ use super::{
     trees::{LEVEL_MAX, TreeName},
 };
 use crate::{
+    collection::catch_up,
     membership::identity,
     node::{Local, Node},
     replica::buckets::{gossip, of_row},
@@ -77,7 +79,10 @@ pub(crate) async fn compare_with(node: Arc<Node>, peer: NodeId) {
         node.repair().time_to_begin(&node, peer).await;
         let Ok(_place) = node.repair().rounds.acquire().await else { return };
         node.repair().began(peer);
-        let how = match Exchange::of(&node, peer).run().await {
+        // doubt ends only where this node has the peer's floors
+        let doubted = node.doubt().to_compare_with(peer);
+        let caught_up = catch_up::with(&node, peer, &doubted, catch_up::Compare::IfBehind).await;
+        let how = match Exchange::of(&node, peer, caught_up).run().await {
             Ok(how) => how,
             Err(Broken(why)) => {
                 tracing::debug!(%peer, why, "a comparison broke off");
@@ -86,6 +91,21 @@ pub(crate) async fn compare_with(node: Arc<Node>, peer: NodeId) {
         };
         node.repair().ended(peer, how, node.clock().now());
     }
+}
+
+/// Compares these partitions with a peer now, with whole hashes. Gives those of which this node then holds all that the peer held at
+/// the beginning, in the buckets whose tombstones are collected.
+pub(crate) async fn compare_fully(
+    node: &Arc<Node>,
+    peer: NodeId,
+    partitions: &BTreeSet<Partition>,
+) -> BTreeSet<Partition> {
+    let exchange = Exchange::of(node, peer, BTreeSet::new());
+    let mut exchange = Exchange { width: Width::Full, for_floors: true, ..exchange };
+    exchange.run_on(partitions).await.unwrap_or_else(|Broken(why)| {
+        tracing::debug!(%peer, why, "a comparison broke off");
+        BTreeSet::new()
+    })
 }
 
 /// The peer did not answer, or not as it should. What was mended stays mended.
@@ -97,6 +117,8 @@ pub(super) struct Exchange<'a> {
     pub(super) peer: NodeId,
     /// Partitions of which we may have forgotten something, and which were not yet compared with this peer.
     pub(super) doubted: BTreeSet<Partition>,
+    /// Whether it is made for tombstone collection ([`compare_fully`]).
+    pub(super) for_floors: bool,
     width: Width,
     /// Trees that were found to be equal, or are by now.
     equal: BTreeSet<TreeName>,
@@ -116,13 +138,12 @@ pub(super) struct Found {
 }
 
 impl<'a> Exchange<'a> {
-    fn of(node: &'a Arc<Node>, peer: NodeId) -> Self {
-        let doubted = node.doubt().to_compare_with(peer);
+    fn of(node: &'a Arc<Node>, peer: NodeId, doubted: BTreeSet<Partition>) -> Self {
         // where a key that is overlooked would be taken for known, nothing is left to luck
         let width = if doubted.is_empty() { Width::Short } else { Width::Full };
         let (equal, working_since) = (BTreeSet::new(), node.clock().now());
         let has_vote = identity::has_vote(node);
-        Exchange { node, peer, doubted, width, equal, working_since, has_vote }
+        Exchange { node, peer, doubted, for_floors: false, width, equal, working_since, has_vote }
     }
 
     async fn run(mut self) -> Result<Round, Broken> {
@@ -149,6 +170,29 @@ impl<'a> Exchange<'a> {
         let complete = self.mend_all(found).await?;
         self.confirm(complete, compared_at).await?;
         Ok(if whole { Round::Done } else { Round::More })
+    }
+
+    /// Compares some partitions and confirms nothing. Gives those in which nothing is left to be fetched.
+    async fn run_on(
+        &mut self,
+        partitions: &BTreeSet<Partition>,
+    ) -> Result<BTreeSet<Partition>, Broken> {
+        let trees = &self.node.repair().trees;
+        let mut differing = match partitions.first() {
+            // roots are compared under one view only, and while partitions move views do not last
+            Some(only) if partitions.len() == 1 => {
+                let shared = trees.shared_of(self.peer, *only).into_iter();
+                shared.map(|tree| (tree, trees.depth(tree))).collect()
+            }
+            Some(_) | None => self.differing_trees().await?,
+        };
+        differing.retain(|tree, _| partitions.contains(&tree.partition));
+        let found = self.differing_keys(differing).await?;
+        let mut open: BTreeSet<TreeName> = found.keys().copied().collect();
+        for tree in self.mend_all(found).await? {
+            open.remove(&tree);
+        }
+        Ok(partitions - &open.into_iter().map(|tree| tree.partition).collect())
     }
 
     /// These trees are equal, or were at that time but for what has been mended since. A partition is when all are that both
@@ -369,7 +413,7 @@ impl<'a> Exchange<'a> {
 
     /// Rows of buckets that were never heard of here: the peer knows what they are. Whether it does.
     async fn learn_buckets(&self, rows: &[Bytes]) -> bool {
-        let is_known = |row: &Bytes| self.node.buckets().known(of_row(row)).is_some();
+        let is_known = |row: &Bytes| !self.node.buckets().is_unheard_of(of_row(row));
         if rows.iter().all(is_known) {
             return true;
         }
@@ -382,7 +426,8 @@ impl<'a> Exchange<'a> {
     fn is_mended(&self, tree: TreeName, row: &Bytes) -> bool {
         let bucket = of_row(row);
         let is_of_tree = self.node.repair().trees.of_bucket(tree.partition, bucket) == Some(tree);
-        is_of_tree && !self.node.buckets().is_dropped(bucket)
+        let matters = !self.for_floors || self.node.kind_of(bucket).is_some_and(Kind::is_collected);
+        is_of_tree && matters && !self.node.buckets().is_dropped(bucket)
     }
 
     /// The row of a key that the peer has named.

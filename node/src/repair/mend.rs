@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use atoll_antientropy::{Kind, State};
+use atoll_antientropy::{Floor, Kind, Replica, State};
 use atoll_ring::Partition;
 use atoll_strong::Ballot;
 use atoll_wire::{
@@ -19,6 +19,7 @@ use super::{
     trees::TreeName,
 };
 use crate::{
+    collection::floors::KeyFloor,
     replica,
     storage::{rows, summary::Summary},
     strong::home,
@@ -106,8 +107,9 @@ impl Exchange<'_> {
                 });
                 match outcome {
                     Outcome::WasInFlight | Outcome::Mended => {}
-                    // doubt is about what we hold, so that the peer did not take ours is no reason to keep it
-                    Outcome::MendedHere if self.doubted.contains(&tree.partition) => {}
+                    // doubt and floors are about what we hold, whether or not the peer took ours
+                    Outcome::MendedHere
+                        if self.for_floors || self.doubted.contains(&tree.partition) => {}
                     Outcome::MendedHere | Outcome::Later => drop(incomplete.insert(*tree)),
                 }
             }
@@ -132,13 +134,10 @@ impl Exchange<'_> {
             ballot: None,
         };
         let (theirs, fetched) = match self.call_about(bucket, Request::Fetch(fetch)).await? {
-            Reply::Fetched(fetched) if fetched.known => {
-                match self.node.decoded(bucket, &fetched.state) {
-                    Some(state) => (state, fetched.state.len()),
-                    None => return Err(Broken("what was fetched is no state".into())),
-                }
-            }
-            Reply::Fetched(_) => (State::unknown(kind), 0),
+            Reply::Fetched(fetched) => match self.node.fetched(bucket, &fetched) {
+                Some(theirs) => (theirs, fetched.state.len()),
+                None => return Err(Broken("what was fetched is no state".into())),
+            },
             Reply::Failed(failure) if failure.code == ErrorCode::Corrupt => {
                 return Ok((self.doubt_if_doubted(partition, &row), 0));
             }
@@ -147,22 +146,28 @@ impl Exchange<'_> {
         };
         // from here to the queued join nobody else runs
         let ours = self.own(&row, kind)?;
-        if ours == theirs {
+        if ours == theirs.state {
             self.check_summary(&row, &ours)?;
             return Ok((Outcome::WasInFlight, fetched));
         }
-        let mut joined = ours.clone();
+        let floor = KeyFloor::of(self.node, &row).held;
+        let mut joined = Replica { state: ours.clone(), floor: floor.clone() };
         joined.join(theirs.clone());
-        if joined != ours && replica::join(self.node, &row, theirs.clone(), Ack::Durable).is_err() {
+        // an owner that has collected a tombstone before the other one does not lack it
+        let lacks = |state: &State, floor: &Floor| {
+            *state != joined.state && !(state.is_unknown() && floor.stands_for(&joined.state))
+        };
+        let (we_lack, they_lack) = (lacks(&ours, &floor), lacks(&theirs.state, &theirs.floor));
+        if we_lack && replica::join(self.node, &row, theirs, Ack::Durable).is_err() {
             self.settle(kind, bucket, &key, Ballot::NONE);
             return Ok((Outcome::Later, fetched));
         }
-        if joined == theirs {
-            return Ok((Outcome::Mended, fetched));
+        if !they_lack {
+            return Ok((if we_lack { Outcome::Mended } else { Outcome::WasInFlight }, fetched));
         }
-        let state = Bytes::from(joined.encode());
+        let state = Bytes::from(joined.state.encode());
         let bytes = fetched + state.len();
-        let replicate = Replicate { key: key.clone(), ack: Ack::Durable, hint_for: None, state };
+        let replicate = Replicate { floor: joined.floor, ..Replicate::durably(key.clone(), state) };
         match self.call_about(bucket, Request::Replicate(replicate)).await? {
             Reply::Replicated(done) if done.durable => Ok((Outcome::Mended, bytes)),
             Reply::Replicated(done) => {

@@ -13,10 +13,10 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use atoll_antientropy::State;
+use atoll_antientropy::Replica;
 use atoll_ring::{NodeId, Owners};
 use atoll_transport::Boxed;
-use atoll_wire::{Ack, BucketId, Doubt, ErrorCode, Fetch, Lane, Reply, Request};
+use atoll_wire::{BucketId, Doubt, ErrorCode, Fetch, Lane, Reply, Request};
 use bytes::Bytes;
 use futures_util::{
     future::join_all,
@@ -154,8 +154,8 @@ async fn compare_all(
 
 /// What another owner says.
 enum Answer {
-    /// A state, or none, and whether it may be less than the owner once knew.
-    Says(Option<State>, bool),
+    /// What it holds, and whether that may be less than it once knew.
+    Says(Replica, bool),
     /// Its record is damaged too.
     Damaged,
     Silent,
@@ -179,17 +179,16 @@ async fn compare(node: &Arc<Node>, row: &Bytes) -> Result<Compared, StoreError> 
     let asked = others.iter().map(|owner| ask(node, *owner, bucket, key.clone()));
     let answers = join_all(asked).await;
 
-    let mut joined: Option<State> = None;
+    let mut joined: Option<Replica> = None;
     let (mut all_answered, mut any_sure) = (true, false);
     for (owner, answer) in others.iter().zip(answers) {
         match answer {
-            Answer::Says(state, in_doubt) => {
+            Answer::Says(theirs, in_doubt) => {
                 // that one who only joins holds nothing says nothing
-                any_sure |= !in_doubt && (state.is_some() || settled.contains(owner));
-                match (&mut joined, state) {
-                    (_, None) => {}
-                    (Some(joined), Some(state)) => joined.join(state),
-                    (None, state) => joined = state,
+                any_sure |= !in_doubt && (!theirs.state.is_unknown() || settled.contains(owner));
+                match &mut joined {
+                    Some(joined) => joined.join(theirs),
+                    None => joined = Some(theirs),
                 }
             }
             Answer::Damaged => {}
@@ -200,10 +199,10 @@ async fn compare(node: &Arc<Node>, row: &Bytes) -> Result<Compared, StoreError> 
     // that has lost its memory and compares with us: it would end its doubt without ever hearing of this key.
     let may_keep = any_sure || node.doubt().is_accepted(row);
     if let Some(joined) = joined
-        && !joined.is_unknown()
+        && !(joined.state.is_unknown() && joined.floor.is_none())
         && may_keep
     {
-        match replica::join(node, row, joined, Ack::Durable) {
+        match replica::restore(node, row, joined) {
             Ok(kept) => kept.done().await?,
             Err(_) => return Ok(Compared::Incomplete), // no room on the disk; later perhaps
         }
@@ -236,11 +235,8 @@ fn ask(node: &Arc<Node>, owner: NodeId, bucket: BucketId, key: Bytes) -> Boxed<A
         };
         node.failure_detector().learn(owner, &answer);
         match answer {
-            Ok((_, Reply::Fetched(fetched))) if !fetched.known => {
-                Answer::Says(None, fetched.doubt != Doubt::No)
-            }
-            Ok((_, Reply::Fetched(fetched))) => match node.decoded(bucket, &fetched.state) {
-                Some(state) => Answer::Says(Some(state), fetched.doubt != Doubt::No),
+            Ok((_, Reply::Fetched(fetched))) => match node.fetched(bucket, &fetched) {
+                Some(theirs) => Answer::Says(theirs, fetched.doubt != Doubt::No),
                 None => Answer::Silent,
             },
             Ok((_, Reply::Failed(failure))) if failure.code == ErrorCode::Corrupt => {

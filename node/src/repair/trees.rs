@@ -32,6 +32,10 @@ use crate::{
     storage::{Space, StoreError, commit::Disk, rows, summary::Summary},
 };
 
+mod census;
+
+use census::Census;
+
 /// Rows read at once while a tree is made. Between two pages of a tree made in the background others may run.
 const PAGE: usize = 512;
 
@@ -100,10 +104,10 @@ impl Owned {
     }
 }
 
-/// A tree, and how many of its keys are tombstones.
+/// A tree, and what is counted of its keys.
 struct Counted {
     tree: Tree,
-    tombstones: u64,
+    census: Census,
 }
 
 /// A key of a place.
@@ -217,12 +221,10 @@ impl Trees {
         let Some(n) = owned.tree(self.buckets.copies(of_row(row))) else { return }; // not of this bucket
         let name = TreeName { partition, n };
         let counted = owned.trees.entry(n).or_insert_with(|| self.empty(0));
-        let is_tombstone =
-            |said: Option<Summary>| u64::from(said.is_some_and(|said| said.tombstone));
         let apply = |counted: &mut Counted| {
             counted.tree.update(token.0, old, new);
-            counted.tombstones += is_tombstone(after);
-            counted.tombstones = counted.tombstones.saturating_sub(is_tombstone(before));
+            after.inspect(|said| counted.census.count(row, said.lifetime, 1));
+            before.inspect(|said| counted.census.count(row, said.lifetime, -1));
         };
         apply(counted);
         let crowded = counted.tree.is_crowded();
@@ -303,11 +305,6 @@ impl Trees {
     /// Keys of all partitions, tombstones included. The store only guesses: what was changed lately counts several times there.
     pub(crate) fn all_keys(&self) -> u64 {
         self.state().all().map(|counted| counted.tree.keys()).sum()
-    }
-
-    /// Tombstones in all partitions.
-    pub(crate) fn tombstones(&self) -> u64 {
-        self.state().all().map(|counted| counted.tombstones).sum()
     }
 
     /// The sums of what lies directly below a place.
@@ -484,12 +481,12 @@ impl Trees {
             let said = Summary::read(value);
             let Some(token) = rows::token_of_data(row) else { continue };
             counted.tree.update(token.0, None, Some(self.key.of(row, &said.digest)));
-            counted.tombstones += u64::from(said.tombstone);
+            counted.census.count(row, said.lifetime, 1);
         }
     }
 
     fn empty(&self, keys: u64) -> Counted {
-        Counted { tree: Tree::with_room(self.bits, keys), tombstones: 0 }
+        Counted { tree: Tree::with_room(self.bits, keys), census: Census::default() }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

@@ -10,10 +10,12 @@
 //!
 //! ```text
 //!   meta   bucket/<id>    the entry, postcard
+//!          retired/<id>   the N of a dropped bucket that has no entry any more
 //!          access         grants and revocations, postcard
 //! ```
 
 use std::{
+    collections::BTreeSet,
     ops::Range,
     sync::{
         Arc, RwLock,
@@ -30,7 +32,7 @@ use bytes::Bytes;
 use tokio::sync::{Notify, watch};
 
 use crate::storage::{
-    Space, StoreError,
+    Space, StoreError, Write,
     commit::{Disk, Ticket},
     meta, rows,
 };
@@ -55,6 +57,13 @@ pub(crate) struct Buckets {
 struct State {
     registry: Registry,
     digest: u64,
+    /// Each N that some bucket has, or had.
+    copies: BTreeSet<u8>,
+}
+
+fn all_copies(registry: &Registry) -> BTreeSet<u8> {
+    let of_entries = registry.entries().map(|(_, entry)| entry.definition.n);
+    of_entries.chain(registry.retired().values().copied()).collect()
 }
 
 /// Whether there is a bucket of strong keys.
@@ -72,6 +81,11 @@ impl Buckets {
                 .map_err(|error| StoreError(format!("a kept bucket cannot be read: {error}")))?;
             registry.restore(entry).map_err(|error| StoreError(error.to_string()))?;
         }
+        for (row, value) in disk.scan(Space::Meta, rows::RETIRED, None, usize::MAX)? {
+            if let (Some(id), [n]) = (row.last_chunk(), &meta::open(&row, &value)?[..]) {
+                registry.retire(BucketId(*id), *n);
+            }
+        }
         if let Some(value) = disk.get(Space::Meta, &Bytes::from_static(rows::ACCESS))? {
             let value = meta::open(rows::ACCESS, &value)?;
             let access = Access::decode(&value)
@@ -82,7 +96,7 @@ impl Buckets {
         let (dropped, gossip) = (Notify::new(), gossip::Gossip::default());
         let (access, _) = watch::channel(registry.access().clone());
         let any_strong = AtomicBool::new(has_strong(&registry));
-        let state = RwLock::new(State { registry, digest });
+        let state = RwLock::new(State { copies: all_copies(&registry), registry, digest });
         Ok(Buckets { disk, state, access, any_strong, dropped, gossip })
     }
 
@@ -96,6 +110,11 @@ impl Buckets {
         self.read(|state| state.registry.entry(bucket).cloned())
     }
 
+    /// Whether nothing is known of a bucket, not even that it was dropped.
+    pub(crate) fn is_unheard_of(&self, bucket: BucketId) -> bool {
+        self.copies(bucket) == 0
+    }
+
     /// The bucket, if it can be read and written.
     ///
     /// # Errors
@@ -107,6 +126,10 @@ impl Buckets {
                 Err(Failure::refused(ErrorCode::BucketDropped, detail))
             }
             Some(entry) => Ok(entry),
+            None if self.is_dropped(bucket) => {
+                let detail = format!("the bucket {bucket} was dropped");
+                Err(Failure::refused(ErrorCode::BucketDropped, detail))
+            }
             None => {
                 let detail = format!(
                     "no node within reach knows a bucket {bucket}; see `atoll bucket list`"
@@ -119,19 +142,23 @@ impl Buckets {
     /// How many owners of a partition hold a bucket's keys, the first ones; 0 = it is unheard of. A dropped one keeps its
     /// number: what is left of it must be found.
     pub(crate) fn copies(&self, bucket: BucketId) -> u8 {
-        self.read(|state| state.registry.entry(bucket).map_or(0, |entry| entry.definition.n))
+        self.read(|state| match state.registry.entry(bucket) {
+            Some(entry) => entry.definition.n,
+            None => state.registry.retired().get(&bucket).copied().unwrap_or(0),
+        })
     }
 
     /// Whether there is a bucket with so many copies, dropped ones included.
     pub(crate) fn any_with_copies(&self, copies: Range<u8>) -> bool {
-        self.read(|state| {
-            state.registry.entries().any(|(_, entry)| copies.contains(&entry.definition.n))
-        })
+        self.read(|state| state.copies.iter().any(|n| copies.contains(n)))
     }
 
     /// Whether a bucket was dropped.
     pub(crate) fn is_dropped(&self, bucket: BucketId) -> bool {
-        self.read(|state| state.registry.entry(bucket).is_some_and(|entry| entry.dropped))
+        self.read(|state| match state.registry.entry(bucket) {
+            Some(entry) => entry.dropped,
+            None => state.registry.retired().contains_key(&bucket),
+        })
     }
 
     /// Whether there is a bucket of strong keys, dropped ones included.
@@ -172,6 +199,15 @@ impl Buckets {
         Ok((changed, self.keep(&mut state, &[])))
     }
 
+    /// Retires the dropped buckets if there is no room for a new one.
+    fn make_room(&self) {
+        let mut state = self.state.write().expect("no panic holds it");
+        let retired = state.registry.make_room();
+        if !retired.is_empty() {
+            drop(self.keep(&mut state, &retired));
+        }
+    }
+
     /// Makes a change, which gives what has changed. The ticket is good when that is on stable storage.
     fn change<T, E>(
         &self,
@@ -199,7 +235,12 @@ impl Buckets {
             writes.push(meta::write(Bytes::from_static(rows::ACCESS), &access.encode()));
         }
         for id in changed {
-            let entry = state.registry.entry(*id).expect("it has just changed");
+            let Some(entry) = state.registry.entry(*id) else {
+                writes.push(Write { space: Space::Meta, row: rows::bucket(*id), value: None });
+                writes.push(meta::write(rows::retired(*id), &[state.registry.retired()[id]]));
+                self.dropped.notify_waiters();
+                continue;
+            };
             tracing::info!(bucket = %id, name = %entry.definition.name, dropped = entry.dropped, "bucket");
             writes.push(meta::write(rows::bucket(*id), &entry.encode()));
             if entry.dropped {
@@ -207,6 +248,7 @@ impl Buckets {
             }
         }
         state.digest = state.registry.digest();
+        state.copies = all_copies(&state.registry);
         self.any_strong.store(has_strong(&state.registry), Ordering::Relaxed);
         self.disk.write(writes, Ack::Durable)
     }

@@ -21,7 +21,7 @@ use std::{
 };
 
 use atoll_antientropy::State;
-use atoll_ring::{NodeId, Token};
+use atoll_ring::{NodeId, Partition, Token};
 use atoll_transport::CallError;
 use atoll_wire::{Ack, ErrorCode, Lane, Replicate, Reply, Request, limits::STATE_TAIL_BYTES_MAX};
 use bytes::Bytes;
@@ -234,6 +234,17 @@ impl Hints {
     pub(crate) fn count(&self, target: NodeId) -> u64 {
         let held = self.held.lock().expect("no panic holds it");
         held.get(&target).map_or(0, |held| held.count)
+    }
+
+    /// Whether any of a partition are kept, for whomever.
+    pub(crate) fn any_of(&self, partition: Partition) -> Result<bool, StoreError> {
+        for target in self.targets() {
+            let prefix = rows::hint(target, &partition.0.to_be_bytes());
+            if !self.disk.scan_queued(Space::Hints, &prefix, None, 1)?.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// For whom any are kept.
@@ -474,7 +485,7 @@ async fn send_to_others(node: &Arc<Node>, target: NodeId, row: &Bytes, value: &B
     for owner in owners.into_iter().filter(|owner| *owner != target) {
         if owner == node.id() {
             let state = record.state.clone();
-            if let Ok(joined) = replica::join(node, &data_row, state, Ack::Durable)
+            if let Ok(joined) = replica::join(node, &data_row, state.into(), Ack::Durable)
                 && joined.done().await.is_ok()
             {
                 return Delivery::Done;
@@ -495,8 +506,7 @@ async fn send(node: &Arc<Node>, to: NodeId, row: &Bytes, value: &Bytes) -> Deliv
     };
     let data_row = rows::data_of_hint(row);
     let (bucket, key) = rows::bucket_and_key(&data_row).expect("we named this row ourselves");
-    let (ack, state) = (Ack::Durable, record.bytes);
-    let replicate = Replicate { key, ack, hint_for: None, state };
+    let replicate = Replicate::durably(key, record.bytes);
     let envelope = node.envelope_for(node.clock().now() + DELIVERY_LIMIT, 0, bucket);
     let call = node.transport().call(to, Lane::Bulk, envelope, Request::Replicate(replicate));
     match tokio::time::timeout(DELIVERY_LIMIT, call).await {

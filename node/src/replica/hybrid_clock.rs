@@ -82,6 +82,25 @@ impl HybridClock {
     /// By how many milliseconds our wall clock is ahead of the middle of all clocks, ours counted. What it has jumped by since
     /// we compared is seen at once, because the other clock does not jump.
     pub(crate) fn ahead_ms(&self, clock: &dyn Clock) -> i64 {
+        let ahead = self.ahead_of_each_ms(clock);
+        let middle = ahead.len() / 2;
+        match ahead.len() % 2 {
+            1 => ahead[middle],
+            // of the two in the middle the one that accuses nobody
+            _ => std::cmp::min_by_key(ahead[middle - 1], ahead[middle], |ms| ms.unsigned_abs()),
+        }
+    }
+
+    /// A time that is past by twice the bound on the clocks of more than half of the members, of which there are `others` beside this
+    /// node; none if too few were heard. One clock that is wrong, even our own, cannot move it into the future.
+    pub(crate) fn past_for_most_ms(&self, clock: &dyn Clock, others: usize) -> Option<u64> {
+        let ahead = *self.ahead_of_each_ms(clock).get(others.div_ceil(2))?;
+        let margin = u64::try_from(2 * self.bound.as_millis()).ok()?;
+        clock.wall_ms().checked_add_signed(ahead.checked_neg()?)?.checked_sub(margin)
+    }
+
+    /// By how much our wall clock is ahead of each one that was heard, and of itself, in ascending order.
+    fn ahead_of_each_ms(&self, clock: &dyn Clock) -> Vec<i64> {
         let (now, wall_ms) = (clock.now(), clock.wall_ms());
         let seen = self.seen.lock().expect("no panic holds it");
         let mut ahead = vec![0];
@@ -92,12 +111,7 @@ impl HybridClock {
             ahead.push(compared.ahead_ms.saturating_add(jumped));
         }
         ahead.sort_unstable();
-        let middle = ahead.len() / 2;
-        match ahead.len() % 2 {
-            1 => ahead[middle],
-            // of the two in the middle the one that accuses nobody
-            _ => std::cmp::min_by_key(ahead[middle - 1], ahead[middle], |ms| ms.unsigned_abs()),
-        }
+        ahead
     }
 
     /// Why this node may stamp nothing; empty = it may.

@@ -19,9 +19,6 @@ const ENTRY_BYTES: u64 = 128;
 /// Outlines that are longer, of counters with many sessions, are not worth the room.
 const OUTLINE_BYTES_MAX: usize = 1 << 10;
 
-/// Set beside the flag of the note in an encoded outline.
-const TOMBSTONE: u8 = 0x80;
-
 /// A record without the payloads of its values.
 pub struct Outline {
     /// As in the [record](super::record::Record).
@@ -88,8 +85,7 @@ impl Outline {
         let mut out = Vec::with_capacity(192);
         out.extend_from_slice(&self.summary.digest.0);
         out.extend_from_slice(&u32::try_from(self.bytes).unwrap_or(u32::MAX).to_le_bytes());
-        let tombstone = if self.summary.tombstone { TOMBSTONE } else { 0 };
-        out.push(Note::flag(self.note.as_ref()) | tombstone);
+        out.push(Note::flag(self.note.as_ref()));
         if let Some(note) = &self.note {
             note.encode_into(&mut out);
         }
@@ -102,11 +98,12 @@ impl Outline {
         let (digest, rest) = encoded.split_first_chunk()?;
         let (bytes, rest) = rest.split_first_chunk()?;
         let (flags, rest) = rest.split_first()?;
-        let (note, part) = rest.split_at_checked(Note::bytes(flags & !TOMBSTONE)?)?;
+        let (note, part) = rest.split_at_checked(Note::bytes(*flags)?)?;
+        let part = CausalPart::decode(&encoded.slice_ref(part)).ok()?;
         Some(Outline {
             note: Note::decode(note).ok()?,
-            part: CausalPart::decode(&encoded.slice_ref(part)).ok()?,
-            summary: Summary { digest: Digest(*digest), tombstone: flags & TOMBSTONE != 0 },
+            summary: Summary { digest: Digest(*digest), lifetime: part.lifetime() },
+            part,
             bytes: u32::from_le_bytes(*bytes) as usize,
         })
     }

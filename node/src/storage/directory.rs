@@ -46,7 +46,8 @@ pub(crate) fn lock(data: &Path) -> io::Result<Option<File>> {
 }
 
 /// What this version writes; it reads those before, too. 2: records have a quick checksum. 3: the store is our own engine's.
-pub const FORMAT: u32 = 3;
+/// 4: floors stand for tombstones, and a program that ignored them could bring deleted values back.
+pub const FORMAT: u32 = 4;
 
 /// An opened data directory. Dropping it lets go of the lock.
 pub struct Directory {
@@ -582,7 +583,7 @@ mod tests {
         let identity = temporary.path().join("identity");
         drop(open(temporary.path(), 1, true).expect("first"));
         let text = fs::read_to_string(&identity).expect("there");
-        fs::write(&identity, text.replace("format = 3", "format = 1")).expect("write");
+        fs::write(&identity, text.replace("format = 4", "format = 1")).expect("write");
         drop(open(temporary.path(), 1, false).expect("it can be read"));
         assert_eq!(fs::read_to_string(&identity).expect("there"), text);
     }
@@ -594,9 +595,9 @@ mod tests {
         drop(open(path, 1, true).expect("first"));
         assert!(matches!(open(path, 2, false), Err(DirectoryError::OtherNode { .. })));
         let text = fs::read_to_string(path.join("identity")).expect("there");
-        fs::write(path.join("identity"), text.replace("format = 3", "format = 4")).expect("write");
+        fs::write(path.join("identity"), text.replace("format = 4", "format = 5")).expect("write");
         let Err(error) = open(path, 1, false) else { panic!("format 4 was accepted") };
-        assert!(error.to_string().contains("data format 4"), "{error}");
+        assert!(error.to_string().contains("data format 5"), "{error}");
 
         let foreign = tempfile::tempdir().expect("a directory");
         fs::write(foreign.path().join("thesis.txt"), "mine").expect("write");

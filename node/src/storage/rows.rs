@@ -6,9 +6,9 @@
 //! meta    words
 //! ```
 
-use atoll_antientropy::Actor;
+use atoll_antientropy::{Actor, Floor};
 use atoll_ring::{Epoch, NodeId, Partition, Token};
-use atoll_wire::BucketId;
+use atoll_wire::{BucketId, Shard};
 use bytes::{BufMut as _, Bytes, BytesMut};
 
 /// Bytes of a data row's name before the key.
@@ -98,6 +98,21 @@ pub fn partition_of_unheard(row: &[u8]) -> Option<Partition> {
     Some(Partition(u16::from_be_bytes(number)))
 }
 
+/// Where the floor of a shard is kept.
+pub fn floor(shard: Shard) -> Bytes {
+    let mut row = BytesMut::from(FLOOR);
+    row.put_u16(shard.partition.0);
+    row.put_u8(shard.copies);
+    row.freeze()
+}
+
+/// What such a row says; none if it is damaged.
+pub fn read_floor(row: &[u8], sealed: &Bytes) -> Option<(Shard, Floor)> {
+    let &[high, low, copies] = row.strip_prefix(FLOOR)? else { return None };
+    let floor = Floor::decode(&super::meta::open(row, sealed).ok()?).ok()?;
+    Some((Shard { partition: Partition(u16::from_be_bytes([high, low])), copies }, floor))
+}
+
 /// The partition in the name of a data row.
 pub fn partition_of_data(row: &[u8]) -> Option<Partition> {
     Some(Partition(u16::from_be_bytes(*row.first_chunk()?)))
@@ -149,18 +164,27 @@ pub fn bucket(id: BucketId) -> Bytes {
     row.freeze()
 }
 
-/// Whether a row of the node's own is true of any life of it, and so belongs into a backup: buckets and who may use them, the ring, what is
+/// Where it is kept that a bucket was dropped, once its definition is gone.
+pub fn retired(id: BucketId) -> Bytes {
+    [RETIRED, &id.0].concat().into()
+}
+
+/// Whether a row of the node's own is true of any life of it, and so belongs into a backup: buckets and who may use them, the ring, floors, what is
 /// damaged and doubted. Which dots it has given out, how it has voted and what it remembers of others is true of one life
 /// only, and a restored node begins another.
 pub fn is_of_any_life(row: &[u8]) -> bool {
-    [BUCKET, PASSED, DOUBT, DAMAGED].iter().any(|begin| row.starts_with(begin))
+    [BUCKET, RETIRED, PASSED, DOUBT, DAMAGED, FLOOR].iter().any(|begin| row.starts_with(begin))
         || [VIEW, ACCESS, SUMMARIES].contains(&row)
 }
 
+/// What the names of all floors begin with.
+pub const FLOOR: &[u8] = b"floor/";
 /// What the names of all leases begin with.
 pub const LEASE: &[u8] = b"lease/";
 /// What the names of all rows with definitions begin with.
 pub const BUCKET: &[u8] = b"bucket/";
+/// What the names of all rows about retired buckets begin with.
+pub const RETIRED: &[u8] = b"retired/";
 /// Who may use the buckets; none = as in a new cluster.
 pub const ACCESS: &[u8] = b"access";
 /// What the names of all rows with entries begin with.

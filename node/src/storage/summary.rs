@@ -1,18 +1,18 @@
 //! What the row of digests says of a record: enough to compare replicas without reading values.
 //!
 //! ```text
-//!  0                       16
-//!  +-----------------------+-----------+
-//!  | digest of the state   | tombstone |
-//!  | 16 bytes              | 0 or 1    |
-//!  +-----------------------+-----------+
+//!  0                       16         17
+//!  +-----------------------+----------+---------------------------+
+//!  | digest of the state   | lifetime | when it expires, if so    |     lifetime: 0 alive, 1 tombstone,
+//!  | 16 bytes              | 1 byte   | milliseconds, u64         |     2 permanent tombstone, 3 expires
+//!  +-----------------------+----------+---------------------------+
 //! ```
 //!
 //! It lies in [`Space::Digests`] under the name of the record and is written in the same batch, so no crash comes between
 //! them. It has no checksum of its own: a damaged one makes a key look different that is not, and whoever looks at the key
 //! then writes it anew.
 
-use atoll_antientropy::{Digest, State};
+use atoll_antientropy::{Digest, Lifetime, State};
 use atoll_wire::Ack;
 use bytes::Bytes;
 
@@ -23,52 +23,65 @@ use super::{Space, StoreError, Write, commit::Disk, meta, record::Record, rows};
 pub struct Summary {
     /// Equal for equal states.
     pub digest: Digest,
-    /// Nothing in it is alive.
-    pub tombstone: bool,
+    /// What becomes of it if no client changes it.
+    pub lifetime: Lifetime,
 }
 
 impl Summary {
     /// Of a state.
     pub fn of(state: &State) -> Summary {
-        Summary { digest: state.digest(), tombstone: state.is_tombstone() }
+        Summary { digest: state.digest(), lifetime: state.lifetime() }
     }
 
     /// The same for whoever has its canonical bytes.
     pub fn with(state: &State, bytes: &[u8]) -> Summary {
-        Summary { digest: state.digest_with(bytes), tombstone: state.is_tombstone() }
+        Summary { digest: state.digest_with(bytes), lifetime: state.lifetime() }
     }
 
-    /// As it stands in a row. A row of another length is damaged and reads as if its digest were nothing: different from
+    /// As it stands in a row. A row of another shape is damaged and reads as if its digest were nothing: different from
     /// every state.
     pub fn read(value: &[u8]) -> Summary {
-        match <&[u8; 17]>::try_from(value) {
-            Ok(value) => Summary {
-                digest: Digest(*value.first_chunk().expect("17 bytes")),
-                tombstone: value[16] == 1,
-            },
-            Err(_) => Summary { digest: Digest([0; 16]), tombstone: false },
-        }
+        let damaged = Summary { digest: Digest([0; 16]), lifetime: Lifetime::Alive };
+        let Some((digest, rest)) = value.split_first_chunk() else { return damaged };
+        let lifetime = match rest {
+            [0] => Lifetime::Alive,
+            [1] => Lifetime::Tombstone,
+            [2] => Lifetime::PermanentTombstone,
+            [3, end @ ..] if let Ok(end) = end.try_into() => {
+                Lifetime::Expires(u64::from_be_bytes(end))
+            }
+            _ => return damaged,
+        };
+        Summary { digest: Digest(*digest), lifetime }
     }
 
     /// The write that belongs into the batch of the record.
     pub fn write(&self, row: &Bytes) -> Write {
-        let mut value = Vec::with_capacity(17);
+        let mut value = Vec::with_capacity(25);
         value.extend_from_slice(&self.digest.0);
-        value.push(u8::from(self.tombstone));
+        match self.lifetime {
+            Lifetime::Alive => value.push(0),
+            Lifetime::Tombstone => value.push(1),
+            Lifetime::PermanentTombstone => value.push(2),
+            Lifetime::Expires(end) => value.extend([3].into_iter().chain(end.to_be_bytes())),
+        }
         Write { space: Space::Digests, row: row.clone(), value: Some(value.into()) }
     }
 }
 
+/// What [`rows::SUMMARIES`] holds once every record has a summary as drawn above.
+const FORMAT: &[u8] = b"2";
+
 /// Records looked at between two writes.
 const PAGE: usize = 64;
 
-/// Says of every record what has not been said yet: a store of before there were digests has none. Reads all values, once.
+/// Says of every record what has not been said yet: older stores have no digests, or no lifetimes. Reads all values, once.
 ///
 /// # Errors
 /// The storage failed.
 pub async fn complete(disk: &Disk) -> Result<(), StoreError> {
     let done = Bytes::from_static(rows::SUMMARIES);
-    if disk.get(Space::Meta, &done)?.is_some() {
+    if disk.get(Space::Meta, &done)?.is_some_and(|format| format.starts_with(FORMAT)) {
         return Ok(());
     }
     let mut after: Option<Bytes> = None;
@@ -80,14 +93,15 @@ pub async fn complete(disk: &Disk) -> Result<(), StoreError> {
         for (row, value) in &page {
             // whoever reads a damaged one sets it aside
             if let Ok(record) = Record::decode(row, value)
-                && disk.get(Space::Digests, row)?.is_none()
+                && disk.get(Space::Digests, row)?.map(|old| Summary::read(&old))
+                    != Some(record.summary())
             {
                 said.push(record.summary().write(row));
             }
         }
         disk.write(said, Ack::Written).done().await?;
     }
-    disk.write(vec![meta::write(done, b"1")], Ack::Durable).done().await
+    disk.write(vec![meta::write(done, FORMAT)], Ack::Durable).done().await
 }
 
 #[cfg(test)]

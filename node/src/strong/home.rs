@@ -20,7 +20,7 @@ use atoll_strong::{
 };
 use atoll_transport::Boxed;
 use atoll_wire::{
-    Ack, Agreement, BucketId, Deed, Doubt, Effect, ErrorCode, Failure, Fetch, Outcome, Receipt,
+    Agreement, BucketId, Deed, Doubt, Effect, ErrorCode, Failure, Fetch, Outcome, Receipt,
     Replicate, Reply, Request,
 };
 use bytes::Bytes;
@@ -242,14 +242,8 @@ impl<'a> Round<'a> {
         node.note(due, Deed::Queued);
         self.round_trips += 1;
         let state = Bytes::from(Kept::of(&record).0.encode());
-        let accept = |_: NodeId| {
-            Request::Replicate(Replicate {
-                key: name.key.clone(),
-                ack: Ack::Durable,
-                hint_for: None,
-                state: state.clone(),
-            })
-        };
+        let accept =
+            |_: NodeId| Request::Replicate(Replicate::durably(name.key.clone(), state.clone()));
         let mut votes = Votes::ask(node, &place, due, &mut reports, accept);
         let me = node.id();
         votes.steps.push(Box::pin(async move {

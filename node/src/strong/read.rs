@@ -276,7 +276,7 @@ impl<'a> Read<'a> {
                 continue;
             }
             let (key, state) = (self.place.key.clone(), state.clone());
-            let accept = Replicate { key, ack: Ack::Durable, hint_for: None, state };
+            let accept = Replicate::durably(key, state);
             let accept = Request::Replicate(accept);
             self.steps.push(home::ask(self.node, owner, &self.place, accept, self.due));
         }

@@ -99,11 +99,33 @@ pub enum Mutation {
     CheckWithoutHold,
     /// The token of a lock is not compared.
     IgnoreToken,
+    /// A tombstone is removed after a while, whoever has it.
+    GracePeriod,
+    /// A tombstone is removed when some of its events are under the floor.
+    CollectPartlyCovered,
+    /// A round does not wait for hints and for the rows of former owners.
+    IgnoreHints,
+    /// A round raises floors without comparing the owners.
+    SkipComparison,
+    /// The floor is not asked where a key was written anew.
+    FloorForAbsentOnly,
+    /// An owner takes another's floor before it has compared its records.
+    FloorFirst,
+    /// A new owner copies the records and not the floor.
+    CopyWithoutFloor,
+    /// A former owner keeps its floor.
+    KeepFloor,
+    /// The floor holds for a key whose record was damaged.
+    DamagedIsCollected,
+    /// Expiry deletes all that the record knows.
+    ExpireAll,
+    /// An owner removes a record with an expired value, and tells nobody.
+    ExpireAlone,
 }
 
 impl Mutation {
     /// All of them.
-    pub const ALL: [Mutation; 45] = [
+    pub const ALL: [Mutation; 56] = [
         Mutation::SkipFsync,
         Mutation::ReuseDot,
         Mutation::DotOutsideTurn,
@@ -149,6 +171,17 @@ impl Mutation {
         Mutation::ReadPastIntent,
         Mutation::CheckWithoutHold,
         Mutation::IgnoreToken,
+        Mutation::GracePeriod,
+        Mutation::CollectPartlyCovered,
+        Mutation::IgnoreHints,
+        Mutation::SkipComparison,
+        Mutation::FloorForAbsentOnly,
+        Mutation::FloorFirst,
+        Mutation::CopyWithoutFloor,
+        Mutation::KeepFloor,
+        Mutation::DamagedIsCollected,
+        Mutation::ExpireAll,
+        Mutation::ExpireAlone,
     ];
 }
 

@@ -85,6 +85,8 @@ async fn a_certificate_alone_opens_nothing() {
                 key: key.clone(),
                 ack: Ack::Durable,
                 hint_for: None,
+                event: None,
+                floor: Default::default(),
                 state,
             }),
             Request::Fetch(Fetch {
@@ -130,7 +132,7 @@ async fn a_forged_dot_stops_nobody() {
         let event = Event::alone(Actor { node: victim.0, incarnation }, counter);
         let context = cluster.state(victim, KEY).expect("stored").context().clone();
         let state = State::delete(&context, event).encode().into();
-        let forged = Replicate { key: key.clone(), ack: Ack::Durable, hint_for: None, state };
+        let forged = Replicate::durably(key.clone(), state);
         let answer = ask(&cluster, victim, Some(forger), Request::Replicate(forged)).await;
         assert_eq!(answer.is_ok(), is_read, "{counter}: {answer:?}");
         for round in 0..2 {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use atoll_antientropy::{Actor, Context, Event, State};
 use atoll_wire::{
-    Ack, Batch, Envelope, ErrorCode, Failure, Fetch, Replicate, Reply, Request, Role,
+    Batch, Envelope, ErrorCode, Failure, Fetch, Replicate, Reply, Request, Role,
     frame::encode_request,
 };
 use bytes::Bytes;
@@ -75,7 +75,7 @@ async fn one_bad_part_fails_alone() {
     let state = |counter| State::put(&Context::new(), event(counter), Bytes::from_static(b"v"));
     let replicate = |key: &str, state: Vec<u8>| {
         let (key, state) = (Bytes::copy_from_slice(key.as_bytes()), state.into());
-        Request::Replicate(Replicate { key, ack: Ack::Durable, hint_for: None, state })
+        Request::Replicate(Replicate::durably(key, state))
     };
     let fetch = |key: &'static str| {
         let key = Bytes::from_static(key.as_bytes());

@@ -50,6 +50,8 @@ pub struct Cluster {
     pub hint_limits: HintLimits,
     /// Likewise.
     pub scrub_period: Duration,
+    /// Likewise. None, as in most tests: tombstones and expired values stay, and can be looked at.
+    pub collection_period: Option<Duration>,
     /// Nodes do not compare what they hold, see [`Cluster::release_exchange`].
     exchange_held: bool,
     /// Copies of the buckets that a test has made with fewer copies than there are replicas.
@@ -194,6 +196,7 @@ impl Cluster {
             operations: Arc::default(),
             hint_limits,
             scrub_period: SCRUB_PERIOD,
+            collection_period: None,
         };
         for id in 1..=nodes {
             cluster.stores.insert(NodeId(id), Arc::new(MemoryStore::new()));
@@ -261,6 +264,7 @@ impl Cluster {
             start_id: self.starts << 32,
             hint_limits: self.hint_limits,
             scrub_period: self.scrub_period,
+            collection_period: self.collection_period,
             clock_bound: atoll_node::CLOCK_BOUND,
             id,
             view: self.stored_view(id).unwrap_or_else(|| self.view.clone()),

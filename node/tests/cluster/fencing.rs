@@ -122,7 +122,14 @@ fn state(value: &str) -> State {
 fn replicate(hint_for: Option<NodeId>) -> Request {
     let (key, ack) = (Bytes::from_static(b"k"), Ack::Durable);
     let hint_for = hint_for.map(|owner| owner.0);
-    Request::Replicate(Replicate { key, ack, hint_for, state: state("theirs").encode().into() })
+    Request::Replicate(Replicate {
+        key,
+        ack,
+        hint_for,
+        event: None,
+        floor: Default::default(),
+        state: state("theirs").encode().into(),
+    })
 }
 
 fn fetch(durable: bool, hints: bool) -> Request {

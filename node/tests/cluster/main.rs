@@ -11,6 +11,7 @@ mod blocking;
 mod bucket;
 mod buckets;
 mod cluster;
+mod collection;
 mod coordinators;
 mod counting;
 mod doubt;

@@ -8,9 +8,8 @@ use atoll_node::Clock as _;
 use atoll_ring::NodeId;
 use atoll_transport::{Answer, Caller, Handler as _, Holder};
 use atoll_wire::{
-    AccessChange, Ack, Ask, BucketChange, BucketId, BucketsQuery, Change, Envelope, ErrorCode,
-    Explain, Failure, Get, Grant, Granted, List, Many, One, Replicate, Reply, Request, Role, Roles,
-    Write,
+    AccessChange, Ask, BucketChange, BucketId, BucketsQuery, Change, Envelope, ErrorCode, Explain,
+    Failure, Get, Grant, Granted, List, Many, One, Replicate, Reply, Request, Role, Roles, Write,
     bucket::{Creation, Kind, Properties, Registry},
 };
 use bytes::Bytes;
@@ -152,7 +151,7 @@ async fn nobody_uses_up_all_sessions_of_a_counter() {
         });
     let (key, state) = (Bytes::from_static(b"visits"), Bytes::from(many.encode()));
     let node = Holder::named("n2", Roles::of(&[Role::Node]));
-    let seeded = Replicate { key: key.clone(), ack: Ack::Durable, hint_for: None, state };
+    let seeded = Replicate::durably(key.clone(), state);
     let seeded = ask_in(&cluster, bucket.id, N1, &node, Request::Replicate(seeded)).await;
     assert!(matches!(seeded, Ok(Reply::Replicated(_))));
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use atoll_antientropy::{Actor, Context, Event, State};
 use atoll_node::testing::faulty_store::Step;
 use atoll_ring::{Command, NodeId, Partition, Plan, Wish};
-use atoll_wire::{Ack, Envelope, Lane, MovesQuery, Replicate, Reply, Request, Role};
+use atoll_wire::{Envelope, Lane, MovesQuery, Replicate, Reply, Request, Role};
 use bytes::Bytes;
 
 use crate::cluster::{Cluster, blind, w};
@@ -60,7 +60,7 @@ async fn a_node_with_an_old_view_is_not_retired() {
     let envelope =
         Envelope { epoch: joint.epoch(), left_ms: 1000, operation: 1, bucket, trace: false, role };
     let (key, state) = (Bytes::from_static(KEY.as_bytes()), alone.encode().into());
-    let replicate = Replicate { key, ack: Ack::Durable, hint_for: None, state };
+    let replicate = Replicate::durably(key, state);
     let port = cluster.network.port(leader);
     let call = port.call(leaver, Lane::Request, envelope, Request::Replicate(replicate));
     assert!(matches!(call.await, Ok((_, Reply::Replicated(done))) if done.durable));

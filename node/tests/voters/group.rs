@@ -122,6 +122,7 @@ impl Group {
             past,
             start_id: self.starts << 32,
             hint_limits: HintLimits::default(),
+            collection_period: None,
             scrub_period: SCRUB_PERIOD,
             clock_bound: atoll_node::CLOCK_BOUND,
             certificate: Arc::default(),

@@ -327,6 +327,7 @@ fn may_repeat(envelope: &Envelope, request: &Request) -> bool {
             | Request::Buckets(_)
             | Request::Copy(_)
             | Request::Covered(_)
+            | Request::Collect(_)
             | Request::StrongWrite(_)
             | Request::Scan(_) => true,
             Request::Hello(_)
@@ -342,6 +343,7 @@ fn may_repeat(envelope: &Envelope, request: &Request) -> bool {
             | Request::RepairStatus(_)
             | Request::RepairRun(_)
             | Request::Dump(_)
+            | Request::Remains(_)
             | Request::Backup(_)
             | Request::Faults(_)
             | Request::Propose(_)

@@ -414,6 +414,7 @@ impl Guest {
             | Kind::Buckets
             | Kind::Copy
             | Kind::Covered
+            | Kind::Remains
             | Kind::List
             | Kind::Explain
             | Kind::Legs
@@ -424,6 +425,7 @@ impl Guest {
             | Kind::Many
             | Kind::Replicate
             | Kind::Batch
+            | Kind::Collect
             | Kind::BucketChange
             | Kind::Faults
             | Kind::Propose

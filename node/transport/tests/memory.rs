@@ -85,6 +85,7 @@ impl Handler for Host {
                 longer: 0,
                 same: false,
                 promised: None,
+                floor: Default::default(),
                 state,
             })
         }))

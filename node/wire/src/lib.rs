@@ -14,6 +14,7 @@ pub mod access;
 pub mod backup;
 mod batch;
 pub mod bucket;
+pub mod collection;
 pub mod explain;
 pub mod failure;
 pub mod faults;
@@ -41,6 +42,9 @@ pub use access::{
 pub use backup::{Backup, BackupPage, BackupRow};
 pub use batch::{Batch, Batched};
 pub use bucket::BucketId;
+pub use collection::{
+    Collect, CollectStep, Collected, Remains, RemainsQuery, RowKind, Shard, ShardFloors,
+};
 pub use explain::{Expected, Explain, Explained, Health, Measured, Replica};
 pub use failure::{Effect, ErrorCode, Failure};
 pub use faults::{FaultList, FaultListError, FaultsReport, FaultsRequest};
@@ -71,7 +75,7 @@ pub use trace::{Deed, Step, Trace};
 
 /// Which messages this version understands. Counts up with each release that brings a new kind of message, or a new word in an
 /// old one. Both sides say theirs in the handshake.
-pub const PROTOCOL: u16 = 3;
+pub const PROTOCOL: u16 = 4;
 
 /// The protocol's name in the TLS handshake. It changes only when neighbours cannot understand each other any more; a peer that
 /// offers no common one is refused there.

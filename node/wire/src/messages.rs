@@ -7,15 +7,15 @@ use atoll_ring::Epoch;
 use bytes::Bytes;
 
 use crate::{
-    Backup, Batch, BucketChange, BucketsQuery, Compare, CompareRoots, Copy, Covered, Dump, Entries,
-    Envelope, Explain, FaultsRequest, Fetch, Frame, FrameError, Get, Hello, LegsQuery, List, Many,
-    MovesQuery, Ping, Propose, Raft, Recall, RepairQuery, RepairRun, Replicate, Reply, Role, Scan,
-    StatusQuery, StrongWrite, Transact, ViewQuery, Write,
+    Backup, Batch, BucketChange, BucketsQuery, Collect, Compare, CompareRoots, Copy, Covered, Dump,
+    Entries, Envelope, Explain, FaultsRequest, Fetch, Frame, FrameError, Get, Hello, LegsQuery,
+    List, Many, MovesQuery, Ping, Propose, Raft, Recall, RemainsQuery, RepairQuery, RepairRun,
+    Replicate, Reply, Role, Scan, StatusQuery, StrongWrite, Transact, ViewQuery, Write,
     frame::{Encoded, FLAG_FAILED, FLAG_REPLY, encode},
     limits::{
-        COMPARE_TAIL_BYTES_MAX, DUMP_TAIL_BYTES_MAX, KEYS_TAIL_BYTES_MAX, MANY_TAIL_BYTES_MAX,
-        OPERATION_TAIL_BYTES_MAX, REGISTRY_TAIL_BYTES_MAX, STATE_TAIL_BYTES_MAX,
-        TRANSACTION_TAIL_BYTES_MAX, VIEW_TAIL_BYTES_MAX,
+        COMPARE_TAIL_BYTES_MAX, DUMP_TAIL_BYTES_MAX, FLOORS_TAIL_BYTES_MAX, KEYS_TAIL_BYTES_MAX,
+        MANY_TAIL_BYTES_MAX, OPERATION_TAIL_BYTES_MAX, REGISTRY_TAIL_BYTES_MAX,
+        STATE_TAIL_BYTES_MAX, TRANSACTION_TAIL_BYTES_MAX, VIEW_TAIL_BYTES_MAX,
     },
 };
 
@@ -202,6 +202,8 @@ messages! {
     Faults = 12, OPERATORS: FaultsRequest => Faults;
     /// Give me your rows as they are now.
     Backup = 13, OPERATORS: Backup => BackedUp { rows <= DUMP_TAIL_BYTES_MAX };
+    /// What do you still hold of deleted data?
+    Remains = 14, OPERATORS: RemainsQuery => Remains;
     /// Change a key. Nodes hand it over to an owner.
     Write = 16, ANYBODY: Write { operation <= OPERATION_TAIL_BYTES_MAX } => Written;
     /// Read what there is.
@@ -240,6 +242,8 @@ messages! {
     Batch = 43, NODES: Batch { requests <= MANY_TAIL_BYTES_MAX } => Batched { replies <= MANY_TAIL_BYTES_MAX };
     /// What do you hold of this bucket?
     Scan = 42, NODES: Scan => Scanned { rows <= KEYS_TAIL_BYTES_MAX };
+    /// A step of tombstone collection.
+    Collect = 44, NODES: Collect { floors <= FLOORS_TAIL_BYTES_MAX } => Collected { floors <= FLOORS_TAIL_BYTES_MAX };
 }
 
 impl Kind {
@@ -248,6 +252,7 @@ impl Kind {
         match self {
             Kind::Batch => 2,
             Kind::StrongWrite | Kind::Transact => 3,
+            Kind::Collect | Kind::Remains => 4,
             _ => 1, // a kind that comes later gets an arm of its own
         }
     }

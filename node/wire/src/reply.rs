@@ -3,15 +3,16 @@
 //! A reply carries the epoch of its sender and either the body that belongs to the request's kind or a
 //! [`Failure`]. Fields marked "tail" are the raw bytes behind the header.
 
+use atoll_antientropy::Floor;
 use atoll_ring::Epoch;
 use atoll_strong::Ballot;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    BackupPage, Batched, BucketId, Commit, Covering, Dumped, Explained, Failure, FaultsReport,
-    LegsReport, Listed, ManyReply, MovesReport, Proposed, RaftReply, RepairReport, Role, Roots,
-    Scanned, Times, Trace,
+    BackupPage, Batched, BucketId, Collected, Commit, Covering, Dumped, Explained, Failure,
+    FaultsReport, LegsReport, Listed, ManyReply, MovesReport, Proposed, RaftReply, Remains,
+    RepairReport, Role, Roots, Scanned, Times, Trace,
 };
 
 /// A dot as it travels: the actor's node and incarnation, and the counter.
@@ -70,6 +71,10 @@ pub enum Reply {
     Copied(Dumped),
     /// To a question about rows.
     Covering(Covering),
+    /// To a step of tombstone collection.
+    Collected(Collected),
+    /// To the question what is left of deleted data.
+    Remains(Remains),
     /// To a scan.
     Scanned(Scanned),
     /// To a recall.
@@ -231,6 +236,14 @@ pub struct NodeStatus {
     /// Nodes that are up and have not said yet what they remember of this one since it started. Until they have, its answers
     /// do not count in their reads.
     pub unheard: Vec<u32>,
+    /// Tombstones removed since the start.
+    pub collected: u64,
+    /// Expired values that it has deleted since the start.
+    pub expired: u64,
+    /// How long its oldest tombstones have waited for a round, at most since the start; 0 = none wait.
+    pub collection_lag_ms: u64,
+    /// What they wait for, for people; empty = only for the next round.
+    pub collection_obstacle: String,
 }
 
 /// What a node knows of another.
@@ -301,6 +314,8 @@ pub struct Fetched {
     pub same: bool,
     /// Of a strong key: this ballot was promised, which is above the one that was asked for. That one was not.
     pub promised: Option<Ballot>,
+    /// The floor that holds for the key at this owner.
+    pub floor: Floor,
     /// Tail: the canonical bytes of the state; empty if not known.
     #[serde(skip)]
     pub state: Bytes,

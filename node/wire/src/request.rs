@@ -3,6 +3,7 @@
 //! Every request travels with an [`Envelope`]: what is true of all of them. Fields marked "tail" are the raw bytes
 //! behind the header and are never copied by the codec.
 
+use atoll_antientropy::Floor;
 use atoll_antientropy::Operation;
 use atoll_ring::{Epoch, QuorumRequest};
 use atoll_strong::{Ballot, Condition};
@@ -10,7 +11,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AccessChange, BucketId, Role,
+    AccessChange, BucketId, DotParts, Role,
     bucket::{Alteration, Creation},
 };
 
@@ -266,9 +267,20 @@ pub struct Replicate {
     pub ack: Ack,
     /// The receiver is no owner: it shall keep the state as a hint for this one.
     pub hint_for: Option<u32>,
+    /// The event of the change that waits for this acknowledgement; none for repairs and for hints that are delivered.
+    pub event: Option<DotParts>,
+    /// The floor that the state was held under, if it is a replica's whole state.
+    pub floor: Floor,
     /// Tail: the canonical bytes of a state or delta.
     #[serde(skip)]
     pub state: Bytes,
+}
+
+impl Replicate {
+    /// A state for an owner, to be acknowledged when it is fsynced.
+    pub fn durably(key: Bytes, state: Bytes) -> Replicate {
+        Replicate { key, ack: Ack::Durable, hint_for: None, event: None, floor: Floor::NONE, state }
+    }
 }
 
 /// Asks for the receiver's own state of a key.

@@ -121,6 +121,8 @@ mod tests {
             (Kind::Raft, [true, false, false]),
             (Kind::Copy, [true, false, false]),
             (Kind::Covered, [true, false, false]),
+            (Kind::Collect, [true, false, false]),
+            (Kind::Remains, [false, false, true]),
             (Kind::Scan, [true, false, false]),
             (Kind::Batch, [true, false, false]),
             (Kind::BucketChange, [true, true, true]),

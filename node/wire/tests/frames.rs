@@ -5,22 +5,25 @@ use atoll_ring::{Epoch, Level, NodeId, Quorum, QuorumRequest};
 use atoll_strong::{Ballot, Condition, Phase};
 use atoll_wire::{
     Ack, Agreement, Backup, BackupPage, BackupRow, Batch, Batched, BucketChange, BucketChanged,
-    BucketId, Buckets, BucketsQuery, Change, Commit, Compare, CompareRoots, Copy, Covered,
-    Covering, Deed, Differing, Doubt, Dump, Dumped, DumpedRow, Effect, Entries, Envelope,
-    ErrorCode, Explain, Explained, Failure, FaultList, FaultsReport, FaultsRequest, Fetch, Fetched,
-    Found, Frame, FrameError, Get, Health, Hello, Kind, Lane, LegsQuery, LegsReport, List, Listed,
-    Many, ManyReply, Measured, MovesQuery, MovesReport, NodeLegs, NodeStatus, Outcome,
-    PartitionRepair, PeerStatus, Ping, Pong, Propose, Proposed, Raft, RaftReply, Recall, Recalled,
-    Receipt, Repair, RepairQuery, RepairReport, RepairRun, RepairStarted, Replica, ReplicaReport,
-    Replicate, Replicated, Reply, Request, Role, Roots, Scan, Scanned, StatusQuery, Step, Stored,
-    StrongWrite, Times, Trace, Transact, Unmatched, ViewQuery, ViewReply, Welcome, Write,
+    BucketId, Buckets, BucketsQuery, Change, Collect, CollectStep, Collected, Commit, Compare,
+    CompareRoots, Copy, Covered, Covering, Deed, Differing, Doubt, Dump, Dumped, DumpedRow, Effect,
+    Entries, Envelope, ErrorCode, Explain, Explained, Failure, FaultList, FaultsReport,
+    FaultsRequest, Fetch, Fetched, Found, Frame, FrameError, Get, Health, Hello, Kind, Lane,
+    LegsQuery, LegsReport, List, Listed, Many, ManyReply, Measured, MovesQuery, MovesReport,
+    NodeLegs, NodeStatus, Outcome, PartitionRepair, PeerStatus, Ping, Pong, Propose, Proposed,
+    Raft, RaftReply, Recall, Recalled, Receipt, Repair, RepairQuery, RepairReport, RepairRun,
+    RepairStarted, Replica, ReplicaReport, Replicate, Replicated, Reply, Request, Role, Roots,
+    Scan, Scanned, StatusQuery, Step, Stored, StrongWrite, Times, Trace, Transact, Unmatched,
+    ViewQuery, ViewReply, Welcome, Write,
     bucket::{Alteration, Creation, Properties, Property},
+    collection::decode_floors,
     faults::{ClockFault, DiskFault, LinkFault, SeededRng, When},
     frame::{FIXED_BYTES, encode_reply, encode_request, peek_length},
     limits::{
-        COMPARE_TAIL_BYTES_MAX, DUMP_TAIL_BYTES_MAX, HEADER_BYTES_MAX, KEYS_TAIL_BYTES_MAX,
-        MANY_TAIL_BYTES_MAX, OPERATION_TAIL_BYTES_MAX, REGISTRY_TAIL_BYTES_MAX,
-        STATE_TAIL_BYTES_MAX, TRANSACTION_TAIL_BYTES_MAX, VIEW_TAIL_BYTES_MAX,
+        COMPARE_TAIL_BYTES_MAX, DUMP_TAIL_BYTES_MAX, FLOORS_TAIL_BYTES_MAX, HEADER_BYTES_MAX,
+        KEYS_TAIL_BYTES_MAX, MANY_TAIL_BYTES_MAX, OPERATION_TAIL_BYTES_MAX,
+        REGISTRY_TAIL_BYTES_MAX, STATE_TAIL_BYTES_MAX, TRANSACTION_TAIL_BYTES_MAX,
+        VIEW_TAIL_BYTES_MAX,
     },
 };
 use bytes::Bytes;
@@ -308,6 +311,9 @@ fn lengths_that_lie_are_harmless() {
 fn swallow(bytes: Vec<u8>) {
     let _ = peek_length(&bytes);
     if let Ok(frame) = Frame::parse(&bytes.into()) {
+        if let Ok((_, Request::Collect(asked))) = frame.request() {
+            drop(decode_floors(&asked.floors));
+        }
         if let Ok((_, Request::Covered(asked))) = frame.request() {
             drop(asked.read());
         }
@@ -389,6 +395,7 @@ fn tail_cap(kind: Kind, flags: u16) -> usize {
         (Kind::CompareRoots | Kind::Compare | Kind::Entries | Kind::Covered, 0 | FLAG_REPLY) => {
             COMPARE_TAIL_BYTES_MAX
         }
+        (Kind::Collect, 0 | FLAG_REPLY) => FLOORS_TAIL_BYTES_MAX,
         (_, _) => 0,
     }
 }
@@ -427,7 +434,14 @@ fn write_with_tail(
         (Kind::Many, FLAG_REPLY) => reply(Reply::Many(ManyReply { replies: tail })),
         (Kind::Replicate, 0) => {
             let (ack, hint_for, state) = (Ack::Written, None, tail);
-            request(Request::Replicate(Replicate { key, ack, hint_for, state }))
+            request(Request::Replicate(Replicate {
+                key,
+                ack,
+                hint_for,
+                event: None,
+                floor: Default::default(),
+                state,
+            }))
         }
         (Kind::View, FLAG_REPLY) => reply(Reply::View(ViewReply { view: tail })),
         (Kind::Get, FLAG_REPLY) => reply(Reply::Found(Found {
@@ -442,6 +456,7 @@ fn write_with_tail(
             longer: 0,
             same: false,
             promised: None,
+            floor: Default::default(),
             state: tail,
         })),
         (Kind::RepairStatus, FLAG_REPLY) => {
@@ -479,6 +494,16 @@ fn write_with_tail(
         })),
         (Kind::Buckets, FLAG_REPLY) => reply(Reply::Buckets(Buckets { digest: 1, registry: tail })),
         (Kind::Covered, FLAG_REPLY) => reply(Reply::Covering(Covering { which: tail })),
+        (Kind::Collect, 0) => request(Request::Collect(Collect {
+            step: CollectStep::Fence,
+            round: 1,
+            partitions: (0, 1),
+            obstacle: String::new(),
+            floors: tail,
+        })),
+        (Kind::Collect, FLAG_REPLY) => {
+            reply(Reply::Collected(Collected { floors: tail, ..Collected::default() }))
+        }
         (_, _) => None,
     }
 }
@@ -637,7 +662,14 @@ fn request() -> impl Strategy<Value = Request> {
         ),
         (bytes(), ack, option::of(any::<u32>()), bytes()).prop_map(
             |(key, ack, hint_for, state)| {
-                Request::Replicate(Replicate { key, ack, hint_for, state })
+                Request::Replicate(Replicate {
+                    key,
+                    ack,
+                    hint_for,
+                    event: None,
+                    floor: Default::default(),
+                    state,
+                })
             }
         ),
         (bytes(), any::<(bool, bool)>()).prop_map(|(key, (durable, hints))| {
@@ -965,6 +997,10 @@ fn status() -> BoxedStrategy<NodeStatus> {
             unmet: counts[26],
             reads_behind: counts[27],
             peers,
+            collected: counts[1],
+            expired: counts[2],
+            collection_lag_ms: counts[3],
+            collection_obstacle: counts[4].to_string(),
             unheard: vec![ids.1; (counts[0] % 3) as usize],
         })
         .boxed()
@@ -1001,7 +1037,16 @@ fn reply() -> impl Strategy<Value = (Kind, Reply)> {
         |(known, doubt, trace, state)| {
             let longer = state.len() as u32;
             let (same, promised) = (!known, known.then(ballot));
-            Reply::Fetched(Fetched { known, doubt, trace, longer, same, promised, state })
+            Reply::Fetched(Fetched {
+                known,
+                doubt,
+                trace,
+                longer,
+                same,
+                promised,
+                floor: Default::default(),
+                state,
+            })
         },
     );
     let replicated = (any::<bool>(), option::of(trace()), any::<bool>()).prop_map(

@@ -13,21 +13,24 @@
 use std::{collections::BTreeSet, fs, path::PathBuf, sync::Once};
 
 use atoll_antientropy::Digest;
+use atoll_antientropy::{Actor, Event, Floor};
 use atoll_ring::{Epoch, Level, NodeId, Quorum, QuorumRequest};
 use atoll_strong::{Ballot, Condition, Phase};
 use atoll_wire::{
     Ack, Agreement, Ask, Backup, BackupPage, BackupRow, Batch, Batched, BucketChange,
-    BucketChanged, BucketId, Buckets, BucketsQuery, Change, Commit, Compare, CompareRoots, Copy,
-    Covered, Covering, Deed, Differing, Doubt, Dump, Dumped, DumpedRow, Effect, Entries, Envelope,
-    ErrorCode, Explain, Explained, Failure, FaultList, FaultsReport, FaultsRequest, Fetch, Fetched,
-    Found, Frame, Get, Health, Hello, Kind, Lane, LegsQuery, LegsReport, List, Listed, Many,
-    ManyReply, Measured, MoveReport, MovesQuery, MovesReport, NodeLegs, NodeStatus, One, Outcome,
-    Part, PartitionRepair, PeerStatus, Ping, Pong, Propose, Proposed, Raft, RaftReply, Recall,
-    Recalled, Receipt, Repair, RepairQuery, RepairReport, RepairRun, RepairStarted, Replica,
-    ReplicaReport, Replicate, Replicated, Reply, Request, Role, Roots, Scan, Scanned, ScannedRow,
+    BucketChanged, BucketId, Buckets, BucketsQuery, Change, Collect, CollectStep, Collected,
+    Commit, Compare, CompareRoots, Copy, Covered, Covering, Deed, Differing, Doubt, Dump, Dumped,
+    DumpedRow, Effect, Entries, Envelope, ErrorCode, Explain, Explained, Failure, FaultList,
+    FaultsReport, FaultsRequest, Fetch, Fetched, Found, Frame, Get, Health, Hello, Kind, Lane,
+    LegsQuery, LegsReport, List, Listed, Many, ManyReply, Measured, MoveReport, MovesQuery,
+    MovesReport, NodeLegs, NodeStatus, One, Outcome, Part, PartitionRepair, PeerStatus, Ping, Pong,
+    Propose, Proposed, Raft, RaftReply, Recall, Recalled, Receipt, Remains, RemainsQuery, Repair,
+    RepairQuery, RepairReport, RepairRun, RepairStarted, Replica, ReplicaReport, Replicate,
+    Replicated, Reply, Request, Role, Roots, RowKind, Scan, Scanned, ScannedRow, Shard,
     StatusQuery, Step, Stored, StrongWrite, Times, Trace, Transact, Unmatched, ViewQuery,
     ViewReply, Welcome, Write,
     bucket::{Creation, Properties},
+    collection::encode_floors,
     faults::{ClockFault, DiskFault, LinkFault, SeededRng, When},
     frame::{encode_reply, encode_request},
     times::TIMES_BUCKETS,
@@ -250,6 +253,8 @@ fn requests() -> Vec<Request> {
             key: key.clone(),
             ack: Ack::Durable,
             hint_for: Some(8),
+            event: Some((3, 4, 500)),
+            floor: floor(),
             state: Bytes::from_static(b"a state, as it is"),
         }),
         Request::Fetch(Fetch {
@@ -325,6 +330,14 @@ fn requests() -> Vec<Request> {
                 operation: Bytes::from_static(b"an operation, as it is"),
             }],
         )),
+        Request::Collect(Collect {
+            step: CollectStep::Fence,
+            round: 310,
+            partitions: (1024, 2047),
+            obstacle: "n4 does not answer".into(),
+            floors: floors(),
+        }),
+        Request::Remains(RemainsQuery { key: Bytes::from_static(b"a key") }),
     ]
 }
 
@@ -423,6 +436,7 @@ fn replies() -> Vec<(Kind, Reply)> {
                 longer: 0,
                 same: false,
                 promised: Some(ballot()),
+                floor: floor(),
                 state: Bytes::from_static(b"own state"),
             }),
         ),
@@ -479,6 +493,26 @@ fn replies() -> Vec<(Kind, Reply)> {
         (Kind::Backup, Reply::BackedUp(backup_page())),
         (Kind::StrongWrite, Reply::Written(stored(b"context after a change under a lock"))),
         (Kind::Transact, Reply::Many(ManyReply::new())),
+        (
+            Kind::Collect,
+            Reply::Collected(Collected {
+                pending: true,
+                continuity: 311,
+                obstacle: "keeps hints".into(),
+                floors: floors(),
+            }),
+        ),
+        (
+            Kind::Remains,
+            Reply::Remains(Remains {
+                tombstones: 312,
+                permanent_tombstones: 313,
+                expired: 314,
+                more_expired: true,
+                rows: vec![(RowKind::Tombstone, 70), (RowKind::Hint(4), 315)],
+                floor: floor(),
+            }),
+        ),
     ]
 }
 
@@ -713,6 +747,15 @@ fn times(counts: &[(usize, u64)]) -> Times {
     Times::of(all)
 }
 
+fn floor() -> Floor {
+    Floor::above(&Event::alone(Actor::new(3, 4), 412).context())
+}
+
+fn floors() -> Bytes {
+    let shard = Shard { partition: atoll_ring::Partition(1030), copies: 3 };
+    encode_floors(&[(shard, floor())].into())
+}
+
 fn status() -> NodeStatus {
     NodeStatus {
         node: 1,
@@ -770,5 +813,9 @@ fn status() -> NodeStatus {
             },
         ],
         unheard: vec![17],
+        collected: 4100,
+        expired: 4200,
+        collection_lag_ms: 43_000,
+        collection_obstacle: "n4 does not answer".into(),
     }
 }

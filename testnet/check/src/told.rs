@@ -3,7 +3,9 @@
 //! Whoever records has operations, readings and contexts in hand; the judges know places, deeds and what is shown. The
 //! recorder says by `value` which bytes were written by whom.
 
-use atoll_antientropy::{Context, Dot, Field, FieldChange, Increment, Kind, Operation, Reading};
+use atoll_antientropy::{
+    Context, Dot, Field, FieldChange, Floor, Increment, Kind, Operation, Reading,
+};
 use bytes::Bytes;
 
 use crate::history::{
@@ -28,6 +30,13 @@ pub fn shown(reading: &Reading, value: impl Fn(&[u8]) -> Op) -> Vec<(String, Sho
     let mut all = Vec::new();
     show(reading, "", &value, &mut all);
     all
+}
+
+/// What an owner knows of a key: by its record, and by its floor.
+pub fn known_under(context: &Context, floor: &Floor) -> Known {
+    let mut both = context.clone();
+    both.join(floor.context());
+    known(&both)
 }
 
 /// A context.

@@ -65,6 +65,10 @@ pub struct Cluster {
     pub log: Arc<SeededLog>,
     /// For nodes that start from now on.
     hint_limits: HintLimits,
+    /// Likewise; none = tombstones stay.
+    pub collection_period: Option<Duration>,
+    /// The keys that clients use. Of one that was collected no disk has a row.
+    pub keys: Vec<String>,
     /// Those of the other kinds, whether nodes know them or not: their ids follow from what they are.
     buckets: Vec<(Kind, BucketId)>,
     /// Whether there is a bucket [`THIRD`].
@@ -128,6 +132,8 @@ impl Cluster {
             chance: SeededRng::of_seed(drawn ^ 0x57a7),
             log: SeededLog::new(view, chance.draw()),
             hint_limits,
+            collection_period: None,
+            keys: Vec::new(),
             buckets: Kind::ALL.into_iter().map(|kind| (kind, bucket_of(kind))).collect(),
             is_wide: false,
             risen: Arc::new(Notify::new()),
@@ -252,6 +258,7 @@ impl Cluster {
             past: std::mem::replace(&mut machine.past, Past::Whole),
             start_id,
             hint_limits: self.hint_limits,
+            collection_period: self.collection_period,
             view,
             log: self.log.clone(),
             network: self.network.clone(),
@@ -271,6 +278,7 @@ impl Cluster {
             past: Past::Whole,
             start_id: self.chance.draw(),
             hint_limits: self.hint_limits,
+            collection_period: self.collection_period,
             view: Arc::new(stored_view(&machine.store)?),
             log: self.log.clone(),
             network: self.network.clone(),
@@ -515,6 +523,7 @@ pub struct Start {
     clock: Arc<SimulatedClock>,
     past: Past,
     start_id: u64,
+    collection_period: Option<Duration>,
     hint_limits: HintLimits,
     view: Arc<View>,
     log: Arc<SeededLog>,
@@ -555,6 +564,7 @@ impl Start {
             past: self.past,
             start_id: self.start_id,
             hint_limits: self.hint_limits,
+            collection_period: self.collection_period,
             scrub_period: SCRUB_PERIOD,
             clock_bound: atoll_node::CLOCK_BOUND,
             certificate: Arc::default(),

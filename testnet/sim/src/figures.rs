@@ -55,6 +55,8 @@ pub struct Figures {
     pub ring_refused: u64,
     /// Moves of partitions that were finished.
     pub moved: u64,
+    /// Tombstones removed by the processes that ran in the end.
+    pub collected: u64,
     /// Owners that came to keep a key with such a move, and took no seat of a node that left: they had moved forward, or nobody
     /// had held their seat. Counted per key.
     pub entered: u64,
@@ -95,6 +97,7 @@ impl Figures {
         self.ring_changes += other.ring_changes;
         self.ring_refused += other.ring_refused;
         self.moved += other.moved;
+        self.collected += other.collected;
         self.entered += other.entered;
         self.epochs += other.epochs;
         self.exempt += other.exempt;
@@ -121,6 +124,7 @@ impl fmt::Display for Figures {
             self.ring_changes, self.ring_refused, self.moved, self.epochs
         )?;
         writeln!(f, "    owners of a key from further back, or in a new seat  {}", self.entered)?;
+        writeln!(f, "  tombstones collected  {}", self.collected)?;
         writeln!(f, "  operations checked    {}", self.operations())?;
         writeln!(
             f,

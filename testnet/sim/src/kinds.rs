@@ -7,7 +7,7 @@
 
 use std::{cell::RefCell, collections::BTreeMap, time::Duration};
 
-use atoll_antientropy::{Increment, Kind, Operation, Reading};
+use atoll_antientropy::{Floor, Increment, Kind, Operation, Reading};
 use atoll_check::{
     Effect as Left, Event, Levels, Op,
     generator::{self, Changes, Counted},
@@ -335,13 +335,13 @@ pub async fn read_all(world: &RefCell<World>, number: u32) {
 }
 
 /// What a disk holds of a key.
-pub fn keeps(node: NodeId, key: String, owner: bool, lies: &Lies) -> Keeps {
+pub fn keeps(node: NodeId, key: String, owner: bool, lies: &Lies, floor: &Floor) -> Keeps {
     let (readable, digest, shown, context) = match lies {
         Lies::Damaged => (false, 0, Vec::new(), Vec::new()),
         Lies::State(state) => {
             let hash = blake3::hash(&state.encode());
             let digest = *hash.as_bytes().first_chunk().expect("32 bytes");
-            let context = known(state.context());
+            let context = atoll_check::told::known_under(state.context(), floor);
             (true, u64::from_le_bytes(digest), shown(&state.read(0), value_in), context)
         }
     };

@@ -82,6 +82,17 @@ pub fn word(mutation: Mutation) -> &'static str {
         Mutation::ReadPastIntent => "read-past-intent",
         Mutation::CheckWithoutHold => "check-without-hold",
         Mutation::IgnoreToken => "ignore-token",
+        Mutation::GracePeriod => "grace-period",
+        Mutation::CollectPartlyCovered => "collect-partly-covered",
+        Mutation::IgnoreHints => "ignore-hints",
+        Mutation::SkipComparison => "skip-comparison",
+        Mutation::FloorForAbsentOnly => "floor-for-absent-only",
+        Mutation::FloorFirst => "floor-first",
+        Mutation::CopyWithoutFloor => "copy-without-floor",
+        Mutation::KeepFloor => "keep-floor",
+        Mutation::DamagedIsCollected => "damaged-is-collected",
+        Mutation::ExpireAll => "expire-all",
+        Mutation::ExpireAlone => "expire-alone",
     }
 }
 
@@ -110,9 +121,11 @@ pub enum Where {
     Ring,
     /// In the fixed seeds with this fault alone.
     With(Kind),
+    /// In the fixed seeds with all faults, while tombstones are collected.
+    Collection,
     /// In the model of one key.
     Model,
-    /// Nowhere: too few seeds meet what it breaks. A story of `tests/moving.rs` plays it, and fails without the bug.
+    /// Nowhere: too few seeds meet what it breaks. A story of `tests/moving.rs` or `tests/collection.rs` plays it.
     Story,
 }
 
@@ -153,6 +166,16 @@ pub fn place(mutation: Mutation) -> Where {
         | Mutation::ReadPastIntent
         | Mutation::CheckWithoutHold
         | Mutation::IgnoreToken => Where::Strong,
+        Mutation::GracePeriod | Mutation::SkipComparison => Where::Collection,
+        Mutation::CollectPartlyCovered
+        | Mutation::IgnoreHints
+        | Mutation::FloorForAbsentOnly
+        | Mutation::FloorFirst
+        | Mutation::CopyWithoutFloor
+        | Mutation::KeepFloor
+        | Mutation::DamagedIsCollected
+        | Mutation::ExpireAll
+        | Mutation::ExpireAlone => Where::Story,
         Mutation::ReuseActor
         | Mutation::SkipFsync
         | Mutation::ReuseDot
@@ -187,10 +210,12 @@ pub fn look_for(mutation: Mutation, jobs: usize) -> io::Result<Option<String>> {
     let seeds = format!("{}..{}", seeds.start(), seeds.end());
     match place(mutation) {
         Where::Story => {
-            return Ok(Some("nothing here: not looked for, see tests/moving.rs".into()));
+            return Ok(Some("nothing here: not looked for, see the stories in tests/".into()));
         }
         Where::Model => command.args(["--scenario", "kv679"]),
-        Where::Everywhere => command.args(["--registers-only", "--seeds", &seeds]),
+        Where::Everywhere | Where::Collection => {
+            command.args(["--registers-only", "--seeds", &seeds])
+        }
         Where::Strong if mutation == Mutation::IgnoreOwnPromise => {
             command.args(["--seeds", &seeds, "--faults", DUELS])
         }

@@ -2,7 +2,7 @@
 //!
 //! **Safety**: clients ask and faults happen, together, for a minute or two of virtual time. **Liveness**: all faults end,
 //! clients stop, the ring comes to rest within [`AT_REST_WITHIN`], and within [`SETTLED_WITHIN`] everything must be equal by
-//! itself: owners hold the same states, nobody keeps a hint, nothing is in doubt. Then every key is read once more, the disks
+//! itself: owners hold the same states, nobody keeps a hint or a tombstone, nothing is in doubt. Then every key is read once more, the disks
 //! are dumped, and the judges read the history.
 
 use std::{
@@ -12,8 +12,9 @@ use std::{
     time::Duration,
 };
 
+use atoll_antientropy::{Floor, Lifetime};
 use atoll_node::{
-    HintLimits,
+    Clock as _, HintLimits,
     storage::{Space, rows},
     testing::mutation::Mutation,
 };
@@ -30,7 +31,7 @@ use crate::{
     faults::Kind,
     figures::Figures,
     kinds, locks,
-    mutations::is_of_strong,
+    mutations::{Where, is_of_strong, place},
     nemesis::Nemesis,
     operator::Operator,
     recorder::{Record, Recorder},
@@ -41,14 +42,20 @@ use crate::{
 
 /// How long repair may take when faults are over. The longest single wait in a node is that of a hint that its owner has
 /// refused again and again: a minute. A round of comparisons takes 12 s; what the first one leaves in doubt the second one
-/// ends, or the third.
-pub const SETTLED_WITHIN: Duration = Duration::from_secs(120);
+/// ends, or the third. Two rounds of tombstone collection may follow.
+pub const SETTLED_WITHIN: Duration = Duration::from_secs(145);
 
 /// How long the ring may take to come to rest when faults are over, before that.
 pub const AT_REST_WITHIN: Duration = Duration::from_secs(180);
 
 /// Keys that are written seldom: what is lost of them is not soon written anew.
 pub const SELDOM: [&str; 3] = ["x", "y", "z"];
+
+/// Keys that are written, read and deleted in turn, so that they are often without a value.
+pub const QUEUE: [&str; 6] = ["q1", "q2", "q3", "q4", "q5", "q6"];
+
+/// Pauses between rounds of tombstone collection. Short ones let a round fit between two faults, and overtake late messages.
+const PERIODS_MS: [u64; 4] = [200, 400, 1000, 8000];
 
 /// Who reads every key of the other kinds once more.
 const LAST_READER: u32 = 900;
@@ -141,6 +148,13 @@ async fn story(seed: u64, settings: &Settings) -> Verdict {
             keys.extend(THIRD_KEYS.map(str::to_owned));
         }
     }
+    // a source of its own again, and nothing is collected in the searches for other bugs
+    let mut of_collection = SeededRng::of_seed(SeededRng::of_seed(seed ^ 0xf100).draw());
+    let collects = settings.mutation.is_none_or(|one| place(one) == Where::Collection);
+    if collects {
+        cluster.collection_period = Some(Duration::from_millis(of_collection.of(&PERIODS_MS)));
+        keys.extend(QUEUE.map(str::to_owned));
+    }
     let first = cluster.head();
 
     let mut recorder = Recorder::new(cluster.network.clone(), settings.aloud);
@@ -187,6 +201,12 @@ async fn story(seed: u64, settings: &Settings) -> Verdict {
         }
         false => Vec::new(),
     };
+
+    if collects {
+        asking.iter_mut().take(2).for_each(Session::use_queue);
+        let world = &mut *world.borrow_mut();
+        world.cluster.keys = world.all_keys().cloned().collect();
+    }
 
     mischief.begin(&world).await;
     buckets::make_second(&world, NodeId(CLIENTS_FROM)).await;
@@ -377,7 +397,6 @@ async fn settle(world: &RefCell<World>, mischief: &mut Nemesis, mut last: Sessio
     world.borrow_mut().recorder.event(atoll_check::Event::Settled { at_us });
 }
 
-/// What is not as it should be when repair is done.
 /// Each key that some node has set aside, and that node.
 fn keys_in_doubt(cluster: &Cluster) -> Vec<String> {
     let set_aside = cluster.nodes().into_iter().flat_map(|node| {
@@ -387,6 +406,7 @@ fn keys_in_doubt(cluster: &Cluster) -> Vec<String> {
     set_aside.map(|(node, row)| format!("{} at {node}", cluster.name_of(&row))).collect()
 }
 
+/// What is not as it should be when repair is done.
 fn unevenness(world: &World) -> Option<String> {
     let cluster = &world.cluster;
     let head = cluster.head();
@@ -442,16 +462,25 @@ fn unevenness(world: &World) -> Option<String> {
         }
     }
     for key in world.all_keys() {
-        let mut held: BTreeMap<NodeId, Option<Bytes>> = BTreeMap::new();
+        let mut held: BTreeMap<NodeId, (Option<Bytes>, Floor)> = BTreeMap::new();
         for owner in cluster.owners(key) {
             let rows = durable_copies::all_rows(&cluster.machine(owner).store, Space::Data);
             let own = rows.iter().find(|(row, _)| *row == cluster.row(key));
             let state = match own.map(|(row, value)| read(Space::Data, row, value)) {
                 None => None,
+                Some((_, Lies::State(state)))
+                    if cluster.collection_period.is_some()
+                        && state.lifetime() == Lifetime::Tombstone
+                        && state.latest_stamp_ms() < Some(soon_ms(cluster)) =>
+                {
+                    let why = cluster.status(owner).unwrap_or_default().collection_obstacle;
+                    return Some(format!("{owner} still has a tombstone of {key}: {why}"));
+                }
                 Some((_, Lies::State(state))) => Some(Bytes::from(state.encode())),
                 Some((_, Lies::Damaged)) => return Some(format!("{key} is damaged at {owner}")),
             };
-            held.insert(owner, state);
+            let floor = durable_copies::floor(cluster, &cluster.machine(owner).store, key);
+            held.insert(owner, (state, floor));
         }
         let mut states = held.values();
         let first = states.next();
@@ -460,6 +489,14 @@ fn unevenness(world: &World) -> Option<String> {
         }
     }
     None
+}
+
+/// A few seconds from now on the clocks of most nodes. A tombstone with a later stamp stays for longer than a run waits.
+fn soon_ms(cluster: &Cluster) -> u64 {
+    let clocks = cluster.nodes().into_iter().map(|node| cluster.machine(node).clock.wall_ms());
+    let mut clocks: Vec<u64> = clocks.collect();
+    clocks.sort_unstable();
+    clocks[(clocks.len() - 1) / 2] + 5000
 }
 
 /// A record that lies where it does not belong: with a node that is none of the first owners of its partition, so many as

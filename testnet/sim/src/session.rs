@@ -18,7 +18,7 @@ use bytes::Bytes;
 
 use crate::{
     cluster::{COPIES, SECOND_KEYS, THIRD_KEYS},
-    run::SELDOM,
+    run::{QUEUE, SELDOM},
     world::{Told, World, bytes_of, value_in},
 };
 
@@ -40,6 +40,10 @@ pub struct Session {
     epoch: Epoch,
     /// By key what it has seen, as a token, if it works in a session: with one answer and one acknowledgement.
     seen: Option<BTreeMap<String, Bytes>>,
+    /// Whether half of its work is on the keys of [`QUEUE`].
+    uses_queue: bool,
+    /// The one of them that it has just read, and deletes next.
+    taken: Option<String>,
 }
 
 /// A request that is about to be sent.
@@ -65,7 +69,16 @@ enum Next {
 impl Session {
     /// A client of this number.
     pub fn new(number: u32, chance: SeededRng, pause_ms: u64) -> Self {
-        Session { number, chance, pause_ms, haste: 0, epoch: Epoch(0), seen: None }
+        Session {
+            number,
+            chance,
+            pause_ms,
+            haste: 0,
+            epoch: Epoch(0),
+            seen: None,
+            uses_queue: false,
+            taken: None,
+        }
     }
 
     /// From now on it sends along what it has seen, and is promised more for it.
@@ -73,6 +86,11 @@ impl Session {
         self.seen = Some(BTreeMap::new());
         let session = self.number;
         world.borrow_mut().recorder.event(Event::InSession { session });
+    }
+
+    /// From now on it also puts values into [`QUEUE`], and deletes all that it reads there.
+    pub fn use_queue(&mut self) {
+        self.uses_queue = true;
     }
 
     /// Asks until the run is over.
@@ -160,10 +178,21 @@ impl Session {
             }
             false => key,
         };
+        let (key, of_queue) = match self.taken.take() {
+            Some(taken) => (taken, Some(What::Delete)),
+            None if self.uses_queue && chance.happens(400) => {
+                let (key, what) =
+                    (chance.of(&QUEUE).to_owned(), chance.of(&[What::Put, What::Get]));
+                self.taken = (what == What::Get).then(|| key.clone());
+                (key, Some(what))
+            }
+            None => (key, None),
+        };
         let copies = world.cluster.copies(&key);
         let told = &world.told[&key];
         let own = || told.iter().filter(|told| told.session == self.number);
         let seen = match chance.below(20) {
+            _ if of_queue == Some(What::Delete) => Some(own().next_back()?),
             0..=10 => own().next_back(),
             11..=13 if own().next().is_some() => {
                 let count = own().count() as u64;
@@ -178,6 +207,7 @@ impl Session {
             10..=12 if seen.is_some() => What::Delete,
             _ => What::Get,
         };
+        let what = of_queue.unwrap_or(what);
         // what moves is asked for so that reads must see writes: whoever counts the wrong ones is seen through
         let strict = of_moving && chance.happens(700);
         let sloppy = chance.below(2) > 0 && !strict;

@@ -5,7 +5,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use atoll_antientropy::{Actor, Dot, State};
+use atoll_antientropy::{Actor, Dot, Floor, State};
 use atoll_check::{Event, Held, Op, Value, told};
 use atoll_node::storage::{Space, Store as _, rows};
 use atoll_ring::{NodeId, Owners};
@@ -257,7 +257,7 @@ impl World {
                 (self.cluster.name_of(&data_row), lies)
             });
             let records: Vec<(String, Lies)> = records.collect();
-            // an owner without a record knows nothing
+            // an owner without a record knows only its floor
             let missing = self.all_keys().filter(|key| {
                 self.cluster.owners(key).contains(&node)
                     && !records.iter().any(|(name, _)| name == *key)
@@ -266,13 +266,16 @@ impl World {
             let missing: Vec<_> = missing.map(|key| (key.clone(), nothing(key))).collect();
             for (key, lies) in records.into_iter().chain(missing) {
                 let owner = self.cluster.owners(&key).contains(&node);
+                let floor =
+                    durable_copies::floor(&self.cluster, &self.cluster.machine(node).store, &key);
                 let event = match key.contains('/') {
-                    true => Event::Keeps(kinds::keeps(node, key, owner, &lies)),
-                    false => Event::Held(held(node, key, owner, &lies)),
+                    true => Event::Keeps(kinds::keeps(node, key, owner, &lies, &floor)),
+                    false => Event::Held(held(node, key, owner, &lies, &floor)),
                 };
                 self.recorder.event(event);
             }
             if let Some(status) = self.cluster.status(node) {
+                self.figures.collected += status.collected;
                 self.recorder.event(Event::Hints { node: node.0, count: status.hints });
             }
         }
@@ -280,12 +283,12 @@ impl World {
 }
 
 /// What a disk holds of a register.
-fn held(node: NodeId, key: String, owner: bool, lies: &Lies) -> Held {
+fn held(node: NodeId, key: String, owner: bool, lies: &Lies, floor: &Floor) -> Held {
     let (readable, values, context) = match lies {
         Lies::Damaged => (false, Vec::new(), Vec::new()),
         Lies::State(state) => {
             let values = state.values().map(|(dot, value)| (value_in(value), told::dot(dot)));
-            (true, values.collect(), told::known(state.context()))
+            (true, values.collect(), told::known_under(state.context(), floor))
         }
     };
     Held { node: node.0, key, owner, readable, values, context }

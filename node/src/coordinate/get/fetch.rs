@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use atoll_antientropy::State;
+use atoll_antientropy::{Floor, State};
 use atoll_transport::{Boxed, CallError};
 use atoll_wire::{Doubt, ErrorCode, Fetch, Reply, Request};
 use bytes::Bytes;
@@ -19,9 +19,9 @@ use crate::{
 
 /// What came of asking somebody.
 pub(super) enum Fetched {
-    State(Bytes),
+    State(Answer),
     /// Perhaps less than the owner once knew, and why.
-    InDoubt(Bytes, Doubt),
+    InDoubt(Answer, Doubt),
     /// It has so many bytes that there must be room for it first.
     TooLarge(usize),
     /// A fallback without a hint for the key.
@@ -33,11 +33,20 @@ pub(super) enum Fetched {
     Stale,
 }
 
+/// What a replica holds.
+#[derive(PartialEq, Eq)]
+pub(super) struct Answer {
+    /// Canonical bytes; empty = it has no record.
+    pub(super) state: Bytes,
+    pub(super) floor: Floor,
+}
+
 impl Fetched {
-    pub(super) fn of(state: Bytes, doubt: Doubt) -> Self {
+    pub(super) fn of(state: Bytes, floor: Floor, doubt: Doubt) -> Self {
+        let answer = Answer { state, floor };
         match doubt {
-            Doubt::No => Fetched::State(state),
-            Doubt::Unheard | Doubt::Forgetful | Doubt::Damaged => Fetched::InDoubt(state, doubt),
+            Doubt::No => Fetched::State(answer),
+            Doubt::Unheard | Doubt::Forgetful | Doubt::Damaged => Fetched::InDoubt(answer, doubt),
         }
     }
 }
@@ -96,10 +105,12 @@ fn fetch(
             }
             (Ok((_, Reply::Fetched(found))), Who::StandIn(..)) if !found.known => Fetched::Nothing,
             (Ok((_, Reply::Fetched(found))), _) if found.same => match held {
-                Some(held) => Fetched::of(held.bytes, found.doubt),
+                Some(held) => Fetched::of(held.bytes, found.floor, found.doubt),
                 None => Fetched::Refused, // nobody asked that
             },
-            (Ok((_, Reply::Fetched(found))), _) => Fetched::of(found.state, found.doubt),
+            (Ok((_, Reply::Fetched(found))), _) => {
+                Fetched::of(found.state, found.floor, found.doubt)
+            }
             (Ok((_, Reply::Failed(failure))), _) if failure.code == ErrorCode::Corrupt => {
                 Fetched::Corrupt
             }

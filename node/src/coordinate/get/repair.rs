@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use atoll_antientropy::State;
+use atoll_antientropy::{Replica, State};
 use atoll_ring::{Needs, NodeId, Outcome as Verdict, Tally, Vote};
 use atoll_transport::Boxed;
 use atoll_wire::{Ack, Effect, ErrorCode, Failure, Lane, Outcome, Replicate, Reply, Request};
@@ -72,8 +72,8 @@ impl Sending {
 impl Read {
     /// Waits until so many replicas hold what was found, fsynced, that any later read of as many as this one meets one of
     /// them: n - r + 1, as if the read were a write. And not fewer than the read itself needed.
-    pub(super) async fn make_sure(&mut self, joined: &State) -> Result<(), Failure> {
-        let state = encoded(joined);
+    pub(super) async fn make_sure(&mut self, joined: &Replica) -> Result<(), Failure> {
+        let state = encoded(&joined.state);
         if state.is_empty() {
             return Ok(()); // there is nothing that a later read could miss
         }
@@ -86,7 +86,7 @@ impl Read {
         for (who, answer) in &self.answers {
             match who {
                 // whoever is in doubt is brought it in any case: its answer to that tells whether it still counts as an owner
-                _ if *answer != state || self.is_in_doubt(who.node()) => {
+                _ if answer.state != state || self.is_in_doubt(who.node()) => {
                     sending.push(*who, self.repair(*who, joined, &state));
                 }
                 Who::Owner(owner) => {
@@ -150,7 +150,7 @@ impl Read {
                     self.node.count_repair();
                     self.repaired.push(who.node().0);
                     if let Some((_, answer)) = self.answers.iter_mut().find(|(at, _)| *at == who) {
-                        *answer = state.clone();
+                        answer.state = state.clone();
                     }
                 }
             }
@@ -203,7 +203,7 @@ impl Read {
         &mut self,
         set: &[NodeId],
         sending: &mut Sending,
-        joined: &State,
+        joined: &Replica,
         state: &Bytes,
     ) -> bool {
         while let Some(index) = self.reserve.iter().position(|owner| set.contains(owner)) {
@@ -228,15 +228,16 @@ impl Read {
     }
 
     /// Asks an owner what it holds, and brings it the state if that is less.
-    fn assure(&self, owner: NodeId, joined: &State, state: &Bytes) -> Boxed<(Who, Assured)> {
+    fn assure(&self, owner: NodeId, joined: &Replica, state: &Bytes) -> Boxed<(Who, Assured)> {
         let who = Who::Owner(owner);
-        let asked = self.fetch(who, Some(Held { state: joined.clone(), bytes: state.clone() }));
+        let asked =
+            self.fetch(who, Some(Held { state: joined.state.clone(), bytes: state.clone() }));
         let repaired = self.repair(who, joined, state);
-        let joined = joined.clone();
+        let joined = joined.state.clone();
         Box::pin(async move {
             match asked.await.1 {
                 Fetched::State(held)
-                    if State::decode(&held).is_ok_and(|held| held.covers(&joined)) =>
+                    if State::decode(&held.state).is_ok_and(|held| held.covers(&joined)) =>
                 {
                     (who, Assured::Held)
                 }
@@ -251,13 +252,15 @@ impl Read {
     }
 
     /// Brings a state to a replica, fsynced.
-    fn repair(&self, who: Who, joined: &State, state: &Bytes) -> Boxed<(Who, Assured)> {
+    fn repair(&self, who: Who, joined: &Replica, state: &Bytes) -> Boxed<(Who, Assured)> {
         if who.node() == self.node.id() {
             let row = &self.place.row;
             let kept = match who {
                 _ if self.is_stale() => None,
                 Who::Owner(_) => replica::join(&self.node, row, joined.clone(), Ack::Durable).ok(),
-                Who::StandIn(_, owner) => self.node.hints().keep(owner, row, joined).ok().flatten(),
+                Who::StandIn(_, owner) => {
+                    self.node.hints().keep(owner, row, &joined.state).ok().flatten()
+                }
             };
             let (node, is_owner) = (self.node.clone(), matches!(who, Who::Owner(_)));
             return Box::pin(async move {
@@ -271,20 +274,19 @@ impl Read {
             });
         }
         let replicate = Replicate {
-            key: self.place.key.clone(),
-            ack: Ack::Durable,
             hint_for: match who {
                 Who::Owner(_) => None,
                 Who::StandIn(_, owner) => Some(owner.0),
             },
-            state: state.clone(),
+            floor: joined.floor.clone(),
+            ..Replicate::durably(self.place.key.clone(), state.clone())
         };
         let sent = send(self.node.clone(), self.place.clone(), who.node(), replicate, self.due);
         Box::pin(async move { (who, Assured::by(sent.await)) })
     }
 
     /// Read repair: gathers the answers still on their way, then sends the joined state to whoever lacks part of it.
-    pub(super) async fn mend(mut self, mut joined: State, mut behind: Vec<NodeId>) {
+    pub(super) async fn mend(mut self, mut joined: Replica, mut behind: Vec<NodeId>) {
         let known = self.answers.len();
         let deadline = self.due.deadline;
         self.stand_ins = Fallbacks::none();
@@ -296,9 +298,9 @@ impl Read {
         if self.answers.len() > known {
             let Ok(all) = self.joined() else { return };
             joined = all;
-            behind = self.behind(&encoded(&joined));
+            behind = self.behind(&encoded(&joined.state));
         }
-        let state = encoded(&joined);
+        let state = encoded(&joined.state);
         if state.is_empty() {
             return;
         }
@@ -310,10 +312,8 @@ impl Read {
                 }
             } else {
                 let replicate = Replicate {
-                    key: self.place.key.clone(),
-                    ack: Ack::Durable,
-                    hint_for: None,
-                    state: state.clone(),
+                    floor: joined.floor.clone(),
+                    ..Replicate::durably(self.place.key.clone(), state.clone())
                 };
                 send(self.node.clone(), self.place.clone(), owner, replicate, self.due).await
             };

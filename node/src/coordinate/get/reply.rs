@@ -1,6 +1,8 @@
 //! What the client of a read hears: what was found, or why too few have answered.
 
-use atoll_antientropy::{Dot, State};
+use std::borrow::Cow;
+
+use atoll_antientropy::{Dot, Floor, Replica, State};
 use atoll_ring::{NodeId, OwnerSet};
 use atoll_wire::{Effect, ErrorCode, Failure, Found, Outcome, Receipt, Repair, ReplicaReport};
 use bytes::Bytes;
@@ -11,7 +13,7 @@ use crate::coordinate::{LEFT_BEHIND, response_tracker::BOTH_SETS};
 impl Read {
     /// Owners whose answer is not this state, and those whose record is damaged. A hint is not improved.
     pub(super) fn behind(&self, state: &Bytes) -> Vec<NodeId> {
-        let answered = self.answers.iter().filter(|(_, answer)| answer != state);
+        let answered = self.answers.iter().filter(|(_, answer)| answer.state != state);
         let behind = answered.filter_map(|(who, _)| match who {
             Who::Owner(owner) => Some(*owner),
             Who::StandIn(..) => None,
@@ -28,10 +30,10 @@ impl Read {
     }
 
     /// Joins what came, answers, and mends in the background whoever was behind.
-    pub(super) fn found(mut self, joined: State) -> Found {
-        let state = encoded(&joined);
+    pub(super) fn found(mut self, joined: Replica) -> Found {
+        let state = encoded(&joined.state);
         let behind = self.behind(&state);
-        let was_behind = self.answers.iter().filter(|(_, answer)| *answer != state);
+        let was_behind = self.answers.iter().filter(|(_, answer)| answer.state != state);
         let was_behind: Vec<u32> = was_behind.map(|(who, _)| who.node().0).collect();
         for report in &mut self.reports {
             let was_behind =
@@ -56,10 +58,16 @@ impl Read {
             }
         };
 
-        let reading = joined.read(self.node.clock().wall_ms());
-        let alive: Vec<Dot> = joined.values().map(|(dot, _)| dot.clone()).collect();
+        let reading = joined.state.read(self.node.clock().wall_ms());
+        let alive: Vec<Dot> = joined.state.values().map(|(dot, _)| dot.clone()).collect();
+        // a session goes on knowing what only floors remember by now, in one interval per actor
+        let mut known = Cow::Borrowed(joined.state.context());
+        if !known.covers(&self.reader.to_know) {
+            let collected = Floor::above(&self.reader.to_know.without(&known));
+            known.to_mut().join(collected.context());
+        }
         let found = Found {
-            context: self.place.seal(&self.node, joined.context(), &alive),
+            context: self.place.seal(&self.node, &known, &alive),
             receipt,
             reading: reading.encode().into(),
         };
@@ -74,27 +82,29 @@ impl Read {
     }
 
     /// The join of all answers. Equal bytes are equal states, so they are decoded once.
-    pub(super) fn joined(&self) -> Result<State, Failure> {
-        let mut joined: Option<State> = None;
+    pub(super) fn joined(&self) -> Result<Replica, Failure> {
+        let mut joined: Option<Replica> = None;
         for (index, (who, answer)) in self.answers.iter().enumerate() {
             let seen_before = self.answers[..index].iter().any(|(_, earlier)| earlier == answer);
-            if answer.is_empty() || seen_before {
+            if seen_before {
                 continue;
             }
-            let own = self.own.as_ref().filter(|own| own.bytes == *answer);
+            let own = self.own.as_ref().filter(|own| own.bytes == answer.state);
             let state = match own {
                 Some(own) => own.state.clone(),
-                None => self.node.decoded(self.place.bucket, answer).ok_or_else(|| {
+                None if answer.state.is_empty() => State::unknown(self.place.kind),
+                None => self.node.decoded(self.place.bucket, &answer.state).ok_or_else(|| {
                     let detail = format!("{} sent bytes that are no state of the key", who.node());
                     Failure::refused(ErrorCode::Internal, detail)
                 })?,
             };
+            let theirs = Replica { state, floor: answer.floor.clone() };
             match &mut joined {
-                Some(joined) => joined.join(state),
-                None => joined = Some(state),
+                Some(joined) => joined.join(theirs),
+                None => joined = Some(theirs),
             }
         }
-        Ok(joined.unwrap_or_else(|| State::unknown(self.place.kind)))
+        Ok(joined.unwrap_or_else(|| State::unknown(self.place.kind).into()))
     }
 
     pub(super) fn receipt(&self) -> Receipt {

@@ -92,6 +92,9 @@ async fn make(
 ) -> Result<BucketChanged, Failure> {
     node.takes_change(matches!(change, Change::Drop(_)))?;
     let (me, replicas) = (node.id().0, node.view().replicas());
+    if matches!(change, Change::Create(_)) {
+        node.buckets().make_room();
+    }
     let made = node.buckets().change(|registry| {
         let (bucket, changed) = match change {
             Change::Create(wanted) => registry.create(wanted, replicas, me)?,

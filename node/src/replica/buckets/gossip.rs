@@ -151,7 +151,7 @@ pub(crate) async fn pull_all(node: &Arc<Node>, until: Instant) {
 pub(crate) async fn learn(node: &Arc<Node>, bucket: BucketId, deadline: Instant) {
     let gossip = &node.buckets().gossip;
     let needless =
-        || node.buckets().known(bucket).is_some() || gossip.was_asked(bucket, node.clock().now());
+        || !node.buckets().is_unheard_of(bucket) || gossip.was_asked(bucket, node.clock().now());
     let Ok(_place) = gossip.waiting.try_acquire() else { return };
     let until = deadline.min(node.clock().now() + LEARN_LIMIT);
     let asking = async {
@@ -163,7 +163,7 @@ pub(crate) async fn learn(node: &Arc<Node>, bucket: BucketId, deadline: Instant)
             return; // whoever was first has asked for us too
         }
         pull_all(node, until).await;
-        if node.buckets().known(bucket).is_none() {
+        if node.buckets().is_unheard_of(bucket) {
             gossip.note_asked(bucket, node.clock().now());
         }
         tokio::time::sleep(NEXT_ROUND).await;

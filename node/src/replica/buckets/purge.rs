@@ -5,13 +5,14 @@
 
 use std::{sync::Arc, time::Duration};
 
-use atoll_wire::{Ack, BucketId};
+use atoll_wire::BucketId;
 use bytes::Bytes;
 
-use super::of_row;
+use super::{State, of_row};
 use crate::{
     node::{Local, Node},
-    storage::{Space, StoreError, Write, rows},
+    replica,
+    storage::{Space, StoreError, rows},
 };
 
 /// Rows looked at in one go.
@@ -26,7 +27,9 @@ pub(crate) async fn watch(node: Arc<Node>) {
         let dropped = node.buckets().dropped.notified();
         tokio::pin!(dropped);
         dropped.as_mut().enable(); // before looking, or one in between would be missed
-        let any = node.buckets().registry().entries().any(|(_, entry)| entry.dropped);
+        let any = node.buckets().read(|State { registry, .. }| {
+            !registry.retired().is_empty() || registry.entries().any(|(_, entry)| entry.dropped)
+        });
         if any && purge(&node).await.is_err() {
             return; // the storage has failed, the node stops
         }
@@ -43,7 +46,7 @@ async fn purge(node: &Local) -> Result<(), StoreError> {
         after = Some(last.clone());
         for (row, _) in page {
             if is_of_dropped(node, of_row(&row)) {
-                forget(node, &row)?;
+                replica::remove(node, &row)?;
                 gone += 1;
             }
         }
@@ -78,16 +81,6 @@ async fn purge(node: &Local) -> Result<(), StoreError> {
 
 fn is_of_dropped(node: &Local, bucket: BucketId) -> bool {
     node.buckets().is_dropped(bucket)
-}
-
-/// Takes a row from the disk and out of the trees. Nobody else runs meanwhile.
-fn forget(node: &Local, row: &Bytes) -> Result<(), StoreError> {
-    let before = node.repair().trees.summary(row)?;
-    node.repair().trees.update(row, before, None);
-    let gone = |space| Write { space, row: row.clone(), value: None };
-    let writes = vec![gone(Space::Data), gone(Space::Digests), gone(Space::Quarantine)];
-    drop(node.disk().write(writes, Ack::Written));
-    Ok(())
 }
 
 async fn rest(node: &Local) {

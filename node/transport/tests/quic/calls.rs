@@ -68,6 +68,8 @@ async fn every_lane_carries_every_kind() {
                 Kind::Buckets => matches!(reply, Reply::Buckets(_)),
                 Kind::Raft => matches!(reply, Reply::Raft(_)),
                 Kind::Copy => matches!(reply, Reply::Copied(_)),
+                Kind::Collect => matches!(reply, Reply::Collected(_)),
+                Kind::Remains => matches!(reply, Reply::Remains(_)),
                 Kind::Covered => matches!(reply, Reply::Covering(_)),
             };
             assert!(fits, "{kind:?} on {lane:?} was answered with {reply:?}");

@@ -17,13 +17,14 @@ use atoll_transport::{
 };
 use atoll_wire::{
     Access, Ack, Backup, BackupPage, Batch, Batched, BucketChange, BucketChanged, BucketId,
-    Buckets, BucketsQuery, Change, Commit, Compare, CompareRoots, Copy, Covered, Covering,
-    Differing, Doubt, Dump, Dumped, Entries, Envelope, Explain, Explained, FaultList, FaultsReport,
-    FaultsRequest, Fetch, Fetched, Found, Get, Hello, Kind, Lane, LegsQuery, LegsReport, List,
-    Listed, Many, ManyReply, MovesQuery, MovesReport, NodeStatus, PROTOCOL, Ping, Pong, Propose,
-    Proposed, Raft, RaftReply, Recall, Recalled, Receipt, Repair, RepairQuery, RepairReport,
-    RepairRun, RepairStarted, Replicate, Replicated, Reply, Request, Role, Roots, Scan, Scanned,
-    StatusQuery, Stored, Transact, Unmatched, ViewQuery, ViewReply, Write,
+    Buckets, BucketsQuery, Change, Collect, CollectStep, Commit, Compare, CompareRoots, Copy,
+    Covered, Covering, Differing, Doubt, Dump, Dumped, Entries, Envelope, Explain, Explained,
+    FaultList, FaultsReport, FaultsRequest, Fetch, Fetched, Found, Get, Hello, Kind, Lane,
+    LegsQuery, LegsReport, List, Listed, Many, ManyReply, MovesQuery, MovesReport, NodeStatus,
+    PROTOCOL, Ping, Pong, Propose, Proposed, Raft, RaftReply, Recall, Recalled, Receipt,
+    RemainsQuery, Repair, RepairQuery, RepairReport, RepairRun, RepairStarted, Replicate,
+    Replicated, Reply, Request, Role, Roots, Scan, Scanned, StatusQuery, Stored, Transact,
+    Unmatched, ViewQuery, ViewReply, Write,
     bucket::{Creation, Properties},
 };
 use bytes::Bytes;
@@ -203,6 +204,7 @@ impl Host {
                 longer: 0,
                 same: false,
                 promised: None,
+                floor: Default::default(),
                 state: pattern(length_in(&fetch.key)),
             }),
             Request::RepairStatus(_) => Reply::RepairStatus(RepairReport::of(&[])),
@@ -234,6 +236,8 @@ impl Host {
             Request::Buckets(_) => Reply::Buckets(Buckets { digest: 0, registry: Bytes::new() }),
             Request::Raft(raft) => Reply::Raft(RaftReply { message: raft.message }),
             Request::Copy(_) => Reply::Copied(Dumped::of(&[], false)),
+            Request::Collect(_) => Reply::Collected(Default::default()),
+            Request::Remains(_) => Reply::Remains(Default::default()),
             Request::Covered(asked) => Reply::Covering(Covering { which: asked.rows }),
         }
     }
@@ -469,6 +473,14 @@ pub fn of_kind(kind: Kind) -> Request {
             let tokens = (0, u64::MAX);
             Request::Copy(Copy { partition: 0, session: 5, tokens, after: Bytes::new() })
         }
+        Kind::Collect => Request::Collect(Collect {
+            step: CollectStep::Floors,
+            round: 0,
+            partitions: (0, 0),
+            obstacle: String::new(),
+            floors: Bytes::new(),
+        }),
+        Kind::Remains => Request::Remains(RemainsQuery { key: Bytes::new() }),
         Kind::Covered => Request::Covered(Covered::of(0, [(&b"row"[..], [7; 16])])),
     }
 }
@@ -476,7 +488,14 @@ pub fn of_kind(kind: Kind) -> Request {
 pub fn replicate(state: Bytes) -> Request {
     let key = Bytes::from_static(b"key");
     let (ack, hint_for) = (Ack::Durable, None);
-    Request::Replicate(Replicate { key, ack, hint_for, state })
+    Request::Replicate(Replicate {
+        key,
+        ack,
+        hint_for,
+        event: None,
+        floor: Default::default(),
+        state,
+    })
 }
 
 /// Asks as a node, and gives the reply without the epoch.

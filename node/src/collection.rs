@@ -1,0 +1,201 @@
+//! Tombstone collection and expiry: how deleted data stops taking space.
+//!
+//! An owner removes a tombstone when its [floor](atoll_antientropy::Floor) covers it. No clock decides that, and there is no grace
+//! period after which a node must not come back.
+//!
+//! ```text
+//!   sweep.rs      each owner deletes expired values, removes covered tombstones, and notes the floors that the others need
+//!   round.rs      one member leads a round, in which all owners come to hold every event under those floors, and raise theirs
+//!   member.rs     what each member does in a round
+//!   catch_up.rs   an owner that is new or has lost memory takes the floor of another
+//!   floors.rs     the floors of this node, and which states they keep out
+//!   remains.rs    what is still here, for operators
+//! ```
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
+
+use atoll_antientropy::Floor;
+use atoll_ring::{NodeId, Partition, View};
+use atoll_transport::CallError;
+use atoll_wire::{
+    Collect, CollectStep, Collected, FrameError, Lane, Reply, Request, Shard, ShardFloors,
+    collection::{decode_floors, encode_floors},
+    limits::BUCKET_N_MAX,
+};
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use crate::{
+    node::{Local, Node},
+    replica::fence,
+};
+
+pub(crate) mod catch_up;
+pub(crate) mod floors;
+pub(crate) mod member;
+pub(crate) mod remains;
+pub(crate) mod round;
+pub(crate) mod sweep;
+
+/// The pause between two rounds. A tombstone is gone after one or two of them. Shorter pauses keep fewer tombstones, and cost a
+/// comparison between each two owners more often.
+pub const COLLECTION_PERIOD: Duration = Duration::from_secs(8);
+
+/// How long a member may take to answer.
+const CALL_LIMIT: Duration = Duration::from_secs(4);
+
+/// A round that is held up now and then is normal. After so many periods without one, `status` says why.
+const PERIODS_UNTIL_REPORTED: u32 = 3;
+
+/// How collection stands on a node. All of it is found again after a restart.
+pub(crate) struct Collection {
+    /// As [`Parts::collection_period`](crate::Parts::collection_period).
+    pub(crate) period: Option<Duration>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The floors that the tombstones here need, and since when.
+    wanted: BTreeMap<Shard, (Floor, Instant)>,
+    /// Partitions in which a floor has risen since they were last swept.
+    raised: BTreeSet<Partition>,
+    /// The round in which this node takes part.
+    round: Option<member::Participation>,
+    /// What held up the last round, as its leader has said.
+    obstacle: String,
+    collected: u64,
+    expired: u64,
+}
+
+/// The fields of the same names in [`atoll_wire::NodeStatus`].
+pub(crate) struct Status {
+    pub(crate) collected: u64,
+    pub(crate) expired: u64,
+    pub(crate) lag_ms: u64,
+    pub(crate) obstacle: String,
+}
+
+impl Collection {
+    pub(crate) fn new(period: Option<Duration>) -> Self {
+        Collection { period, state: Mutex::default() }
+    }
+
+    pub(crate) fn status(&self, node: &Local) -> Status {
+        let state = self.state();
+        let oldest = state.wanted.values().map(|(_, since)| *since).min();
+        let lag = oldest.map_or(Duration::ZERO, |since| node.clock().now() - since);
+        let obstacle = match self.period {
+            Some(period) if lag > period * PERIODS_UNTIL_REPORTED => {
+                absent(node).unwrap_or_else(|| state.obstacle.clone())
+            }
+            Some(_) | None => String::new(),
+        };
+        let lag_ms = u64::try_from(lag.as_millis()).unwrap_or(u64::MAX);
+        Status { collected: state.collected, expired: state.expired, lag_ms, obstacle }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("no panic holds it")
+    }
+}
+
+/// Raises floors of this node, and has the tombstones under them removed. The caller knows that the records reflect every event
+/// under them.
+fn raise(node: &Local, floors: ShardFloors) {
+    node.collection().state().raised.extend(floors.keys().map(|shard| shard.partition));
+    node.floors().raise(floors);
+}
+
+/// The members without which there is no round, in words; none if all are up.
+fn absent(node: &Local) -> Option<String> {
+    let down = node.others().into_iter().filter(|other| !node.failure_detector().is_up(*other));
+    let down: Vec<String> = down.map(|other| other.to_string()).collect();
+    (!down.is_empty()).then(|| {
+        format!("{} must be started, or removed (atoll cluster remove --dead)", down.join(" and "))
+    })
+}
+
+/// Whether a node is one of the owners of a shard.
+fn owns(view: &View, node: NodeId, shard: Shard) -> bool {
+    view.owners(shard.partition).first(shard.copies).contains(node)
+}
+
+/// All shards of these partitions, for a range of a map.
+fn shards_of(first: Partition, last: Partition) -> RangeInclusive<Shard> {
+    Shard { partition: first, copies: 0 }..=Shard { partition: last, copies: u8::MAX }
+}
+
+/// A step about these shards. Floors are sent only where the step needs them.
+fn step(step: CollectStep, round: u64, partitions: (u16, u16), floors: &ShardFloors) -> Collect {
+    let floors = match step {
+        CollectStep::Fence => encode_floors(floors),
+        _ => encode_floors(&without_floors(floors.keys().copied())),
+    };
+    Collect { step, round, partitions, obstacle: String::new(), floors }
+}
+
+fn without_floors(shards: impl IntoIterator<Item = Shard>) -> ShardFloors {
+    shards.into_iter().map(|shard| (shard, Floor::NONE)).collect()
+}
+
+/// Why a member has not taken a step.
+#[derive(Debug, thiserror::Error)]
+enum NoAnswer {
+    #[error("{0} runs a version that collects no tombstones")]
+    OlderVersion(NodeId),
+    #[error("{0} does not answer")]
+    Silent(NodeId),
+    #[error("{0} says: {1}")]
+    Refused(NodeId, String),
+}
+
+/// Asks a member, which may be this node. Afterwards our view is at least as new as the one that it answered with.
+async fn ask(
+    node: &Arc<Node>,
+    member: NodeId,
+    asked: Collect,
+) -> Result<(Collected, ShardFloors), NoAnswer> {
+    let deadline = node.clock().now() + CALL_LIMIT;
+    let envelope = node.envelope(deadline, 0);
+    let reply = if member == node.id() {
+        member::answer(node.clone(), envelope.epoch, asked).await
+    } else {
+        let call = node.transport().call(member, Lane::Bulk, envelope, Request::Collect(asked));
+        let (epoch, reply) = match tokio::time::timeout_at(deadline, call).await {
+            Ok(Ok(answer)) => answer,
+            Ok(Err(CallError::Unsendable(FrameError::TooNew { .. }))) => {
+                return Err(NoAnswer::OlderVersion(member));
+            }
+            Ok(Err(_)) | Err(_) => return Err(NoAnswer::Silent(member)),
+        };
+        fence::catch_up(node, member, epoch, deadline).await;
+        if node.view().epoch() < epoch {
+            return Err(NoAnswer::Refused(member, RING_CHANGES.into()));
+        }
+        reply
+    };
+    match reply {
+        Reply::Collected(answer) if let Some(floors) = read_floors(node, &answer.floors) => {
+            Ok((answer, floors))
+        }
+        Reply::Failed(failure) => Err(NoAnswer::Refused(member, failure.detail)),
+        _ => Err(NoAnswer::Silent(member)),
+    }
+}
+
+/// The floors in a message, if all are of shards that can exist in this ring.
+fn read_floors(node: &Local, tail: &Bytes) -> Option<ShardFloors> {
+    let partitions = node.view().partitions();
+    let exists = |shard: &Shard| {
+        partitions.contains(shard.partition) && (1..=BUCKET_N_MAX).contains(&shard.copies)
+    };
+    decode_floors(tail).filter(|floors| floors.keys().all(exists))
+}
+
+const RING_CHANGES: &str = "the ring is changing";
