@@ -11,23 +11,24 @@ fn a_load_meets_faults_and_leaves_none() {
     let testnet = Testnet::up_with_faults(3, 31_400);
     testnet.ok(&["testnet", "fault", "slow", "n1", "n2", "3ms"]);
     let before = listed(&testnet);
-    let load = ["bench", "run", "--for", "6s", "--warmup", "100ms", "--keys", "100", "-o", "json"];
-    let faults = ["--fault", "at 500ms partition n1 n2,n3 for 3s", "--fault", "at 4s kill n3"];
-    let report = testnet.ok(&[&load[..], &faults].concat());
-    let report: Value = serde_json::from_str(&report).expect("a document");
+    let (report, lasts_s) = [1, 4, 16]
+        .into_iter()
+        .find_map(|lasts_s| Some((partition_then_kill(&testnet, lasts_s)?, lasts_s)))
+        .expect("keys are written in a partition, and looked at after it");
     let [partition, kill] = &report["faults"].as_array().expect("a list")[..] else {
         panic!("{}", report["faults"])
     };
     assert_eq!(partition["what"], "partition n1 n2,n3");
     let seconds = |value: &Value| value.as_f64().expect("a number");
-    assert!(seconds(&partition["from_s"]) >= 0.5 && seconds(&partition["to_s"]) >= 3.5);
+    assert!(seconds(&partition["from_s"]) >= 0.5);
+    assert!(seconds(&partition["to_s"]) >= 0.5 + f64::from(lasts_s));
     assert_eq!((&kill["what"], &kill["to_s"]), (&"kill n3".into(), &Value::Null));
     let looked = partition["agreement"]["looked"].as_u64().expect("the partition was over");
     assert!(looked > 0 && kill["agreement"].is_null());
-    assert_eq!(report["ended_early"], Value::Null);
     testnet.ok(&["testnet", "status"]);
     assert_eq!(listed(&testnet), before);
 
+    let load = ["bench", "run", "--for", "6s", "--warmup", "100ms", "--keys", "100"];
     for (fault, words) in [
         ("at 6s kill n1", "the run is over after 6s"),
         ("at 1s partition n1 for 6s", "the run is over after 6s"),
@@ -41,6 +42,27 @@ fn a_load_meets_faults_and_leaves_none() {
         assert_eq!(ran.code, 2, "{fault}: {ran:?}");
         assert!(ran.stderr.contains(words), "{fault}: {}", ran.stderr);
     }
+}
+
+/// The report of a run with a partition of this length; none if the machine was too slow for it.
+///
+/// Faults follow the wall clock. If the nodes or their disk stall for as long as the partition lasts, no write is acknowledged in it, and the report
+/// rightly has no agreement. A stall at the end leaves out the kill.
+fn partition_then_kill(testnet: &Testnet, lasts_s: u32) -> Option<Value> {
+    let length = format!("{}s", 4 * lasts_s);
+    let partition = format!("at 500ms partition n1 n2,n3 for {lasts_s}s");
+    let kill = format!("at {}s kill n3", 3 * lasts_s);
+    let load =
+        ["bench", "run", "--for", &length, "--warmup", "100ms", "--keys", "100", "-o", "json"];
+    let ran = testnet.run(&[&load[..], &["--fault", &partition, "--fault", &kill]].concat());
+    if ran.code == 5 && ran.stderr.contains("succeeded in the last") {
+        return None;
+    }
+    assert_eq!(ran.code, 0, "{ran:?}");
+    let report: Value = serde_json::from_str(&ran.stdout).expect("a document");
+    assert_eq!(report["ended_early"], Value::Null);
+    let faults = &report["faults"];
+    (faults[0]["agreement"].is_object() && faults[1].is_object()).then_some(report)
 }
 
 /// Nodes that do not let themselves be broken are not, but whoever can kill a process needs nobody's leave.
