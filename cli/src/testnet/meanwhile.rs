@@ -95,7 +95,12 @@ impl Deeds {
     /// It cannot: no such command or node, or nodes that do not let themselves be broken.
     pub async fn prepare(cluster: Option<&str>, said: &[Said]) -> Result<Deeds, Failed> {
         let home = Home::find()?;
-        let testnet = Testnet::open(&home, cluster)?;
+        // `atoll testnet env` names the cluster by its profile
+        let profile = |cluster| home.resolve(cluster).ok()?.canonicalize().ok();
+        let (names, meant) = (home.names()?, profile(cluster));
+        let name =
+            names.iter().find(|name| meant.is_some() && profile(Some(name.as_str())) == meant);
+        let testnet = Testnet::open(&home, name.map(String::as_str).or(cluster))?;
         let (mut plan, mut deeds) = (Vec::new(), Vec::new());
         for Said { at, lasts, command } in said {
             deeds.push(deed(&home, testnet.name(), command, *lasts).await?);

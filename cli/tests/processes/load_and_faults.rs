@@ -77,6 +77,16 @@ fn some_faults_must_be_allowed() {
     testnet.ok(&["testnet", "status"]);
 }
 
+/// After `eval "$(atoll testnet env)"` every fault was refused: the path of the profile was taken for the name of a testnet.
+#[test]
+fn a_testnet_is_found_by_its_profile() {
+    let testnet = Testnet::up(1, 31_480);
+    let mut load = testnet.command(&["bench", "run", "--fault", "at 1s kill n9"]);
+    let ran = load.env("ATOLL_CLUSTER", testnet.folder().join("profile.toml")).output();
+    let said = String::from_utf8(ran.expect("it runs").stderr).expect("text");
+    assert!(said.contains("no node n9"), "{said}");
+}
+
 /// The load goes on in vain: that once ended with 0, and a script took the figures for a measurement.
 #[test]
 fn a_load_that_fails_to_its_end_is_no_success() {
