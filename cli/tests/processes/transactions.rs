@@ -91,6 +91,19 @@ fn a_log_goes_on_without_its_dead() {
     assert!(twice.code == 2 && twice.stderr.contains("stands twice"), "{twice:?}");
 }
 
+/// When the other owners were faster than the coordinator's own disk, the receipt said that it was not asked.
+#[test]
+fn a_home_with_a_slow_disk_was_asked() {
+    let testnet = Testnet::up_with_faults(3, 37_180);
+    testnet.ok(&["bucket", "create", "bank", "--kind", "strong"]);
+    let put = || testnet.run(&["put", "ann", "1", "--bucket", "bank", "--timeout", "10s"]).stderr;
+    let first = put();
+    let home = first.lines().find_map(|line| line.split_once(" coordinated")).expect("a receipt").0;
+    testnet.ok(&["testnet", "fault", "disk", "slow", home, "500ms"]);
+    let receipt = put();
+    assert!(receipt.contains("linearizable") && !receipt.contains("not asked"), "{receipt}");
+}
+
 /// A recipe of `docs/strong.md`, as it is written there: the first one after these words.
 fn recipe(after: &str) -> String {
     let text = include_str!("../../../docs/strong.md");

@@ -250,15 +250,20 @@ impl<'a> Round<'a> {
             let kept = on_disk.done().await.is_ok();
             (me, if kept { Vote::Accepted } else { Vote::Refused(Outcome::Refused) })
         }));
-        let mut majority = votes.majority;
+        let (mut majority, mut has_voted) = (votes.majority, false);
         while majority.verdict() == Verdict::Pending {
-            match self.hear(&mut votes.steps, &place, due, &mut reports).await? {
-                (owner, Vote::Accepted) => majority.agree(owner),
-                (owner, Vote::Promised(_) | Vote::Refused(_)) => majority.refuse(owner),
+            let (owner, vote) = self.hear(&mut votes.steps, &place, due, &mut reports).await?;
+            has_voted |= owner == me;
+            match vote {
+                Vote::Accepted => majority.agree(owner),
+                Vote::Promised(_) | Vote::Refused(_) => majority.refuse(owner),
             };
         }
         if majority.verdict() == Verdict::Lost {
             return Err(self.lost(&reports));
+        }
+        if !has_voted {
+            reports.note(me, Outcome::Pending, node.clock().now()); // the others were faster than our disk
         }
         node.note(due, Deed::Decided);
         let agreed = Agreement {
