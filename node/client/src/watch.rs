@@ -55,7 +55,10 @@ impl Watch<'_> {
     /// # Errors
     /// Nobody can say at the moment what there is. The next call asks again, after a pause.
     pub async fn next(&mut self) -> Result<ReadReply, RequestError> {
-        sleep(self.pause).await;
+        // a sleep of no time lasts until the timer's next millisecond
+        if !self.pause.is_zero() {
+            sleep(self.pause).await;
+        }
         loop {
             let options = match self.seen {
                 None => Options { insist: true, ..self.options.clone() },
