@@ -178,6 +178,24 @@ fn strong_keys_have_conditions() {
     door.get("/v1/buckets/default/watch/a").problem(409, "wrong kind");
 }
 
+/// A stream looked at its token with each heartbeat only, and told new values for 15 s after the token was revoked.
+#[test]
+fn a_revoked_token_hears_no_more_events() {
+    let testnet = Testnet::up(1, 37_110);
+    testnet.ok(&["bucket", "create", "seats", "--kind", "strong"]);
+    let door = Door::of(&testnet);
+    let reader = door.reader(&testnet);
+    let mut stream = reader.send("GET", "/v1/buckets/seats/watch/a", &[], b"");
+    let mut status = [0; 12];
+    stream.read_exact(&mut status).expect("an answer");
+    assert_eq!(&status, b"HTTP/1.1 200");
+    testnet.ok(&["serve", "token", "revoke", "reader"]);
+    until("the token is good no longer", || reader.get("/v1/ring").status == 401);
+    door.put("/v1/buckets/seats/keys/a", b"secret").is(200);
+    let heard = std::io::read_to_string(stream).expect("the stream ends");
+    assert!(!heard.contains("secret"), "{heard}");
+}
+
 /// A listing comes in pages, or as lines of which the last one says that it was all.
 #[test]
 fn listings_say_that_they_are_done() {
@@ -401,6 +419,14 @@ impl Door {
 
     fn get(&self, path: &str) -> Answer {
         self.ask("GET", path, &[], b"")
+    }
+
+    /// The same door with a new token, `reader`, that may only read.
+    fn reader(&self, testnet: &Testnet) -> Door {
+        let token = testnet.ok(&["serve", "token", "create", "reader", "--may", "read"]);
+        let reader = Door { address: self.address.clone(), token: token.trim().to_owned() };
+        until("the door knows the new token", || reader.get("/v1/ring").status == 200);
+        reader
     }
 
     fn put(&self, path: &str, value: &[u8]) -> Answer {

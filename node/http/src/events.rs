@@ -30,10 +30,9 @@ use tokio::{
 };
 
 use crate::{
-    guard::{self, text},
+    guard::text,
     problem::{Asked, Problem},
     request::Request,
-    resources::Needs,
 };
 
 /// A line that says nothing, so often: proxies end connections on which nothing comes, and a reader that is gone is noticed by it.
@@ -81,16 +80,13 @@ async fn follow(
         event = tokio::select! { biased;
             () = send.closed() => return,
             _ = closing.wait_for(|closes| *closes) => return,
-            _ = heartbeat.tick() => {
-                let needs = Needs::Right(Right::Read);
-                if guard::grant(&door.tokens, &request.headers, needs, &request.named.bucket).is_err() {
-                    return;
-                }
-                ":\n\n".to_owned()
-            }
+            _ = heartbeat.tick() => ":\n\n".to_owned(),
             // given up for a heartbeat it loses nothing
             found = watch.next() => event_of(&request, found),
         };
+        if request.check_right(Right::Read).is_err() {
+            return;
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use atoll_documents::{
     choices::{parse_context, parse_operation},
     name::Name,
 };
-use atoll_wire::limits::VALUE_BYTES_MAX;
+use atoll_wire::{Right, limits::VALUE_BYTES_MAX};
 use axum::{
     body::Body,
     http::{HeaderMap, HeaderName, StatusCode, header},
@@ -20,7 +20,13 @@ use tokio::{
 };
 
 use crate::{
-    door::Door, guard::text, path::Named, problem::Problem, query::Query, resources, tokens::Grant,
+    door::Door,
+    guard::{self, text},
+    path::Named,
+    problem::Problem,
+    query::Query,
+    resources::{self, Needs},
+    tokens::Grant,
 };
 
 /// How long a body may take to arrive.
@@ -77,6 +83,12 @@ impl Request {
     /// What its bucket is. Only for resources in one.
     pub(crate) fn bucket(&self) -> &Definition {
         self.bucket.as_ref().expect("the path names a bucket, and the door has found it")
+    }
+
+    /// Whether its token allows this with its bucket, now.
+    pub(crate) fn check_right(&self, right: Right) -> Result<(), Problem> {
+        guard::grant(&self.door.tokens, &self.headers, Needs::Right(right), &self.named.bucket)
+            .map(drop)
     }
 
     /// The node that is asked about, which must be a member.
