@@ -196,6 +196,17 @@ fn a_revoked_token_hears_no_more_events() {
     assert!(!heard.contains("secret"), "{heard}");
 }
 
+/// They were answered with 200 and a stream of problems that never ended.
+#[test]
+fn keys_that_cannot_be_are_not_watched() {
+    let testnet = Testnet::up(1, 37_120);
+    testnet.ok(&["bucket", "create", "seats", "--kind", "strong"]);
+    let door = Door::of(&testnet);
+    for key in [String::new(), "a".repeat(5000)] {
+        door.ask("HEAD", &format!("/v1/buckets/seats/watch/{key}"), &[], b"").is(400);
+    }
+}
+
 /// A listing comes in pages, or as lines of which the last one says that it was all.
 #[test]
 fn listings_say_that_they_are_done() {

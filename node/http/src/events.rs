@@ -17,7 +17,7 @@ use std::{convert::Infallible, time::Duration};
 
 use atoll_client::{Kind, ReadReply, RequestError};
 use atoll_documents::{compact, key::watched};
-use atoll_wire::Right;
+use atoll_wire::{Right, limits::KEY_BYTES_MAX};
 use axum::{
     body::Body,
     http::{HeaderName, StatusCode, header},
@@ -45,6 +45,9 @@ pub(crate) async fn watch(request: Request) -> Result<Response, Problem> {
     if request.bucket().kind != Kind::Strong {
         let detail = "only keys of strong buckets can be followed: elsewhere there is no order in which values come";
         return Err(Problem::new(StatusCode::CONFLICT, "wrong kind", detail));
+    }
+    if !(1..=KEY_BYTES_MAX).contains(&request.named.key.len()) {
+        return Err(Problem::bad_request(format!("a key has 1 to {KEY_BYTES_MAX} bytes")));
     }
     let last = text(&request.headers, &LAST_EVENT_ID)?.map(str::parse).transpose();
     let last = last.map_err(|_| Problem::bad_request("`Last-Event-ID` is a revision"))?;
