@@ -207,6 +207,16 @@ fn keys_that_cannot_be_are_not_watched() {
     }
 }
 
+/// Answers without an `ETag` told caches to keep them and to revalidate, which they cannot.
+#[test]
+fn only_what_has_a_tag_is_cached() {
+    let testnet = Testnet::up(1, 37_130);
+    let door = Door::of(&testnet);
+    door.put(&format!("{KEYS}a"), b"x").is(200);
+    assert_eq!(door.get(&format!("{KEYS}a")).header("cache-control"), "no-cache");
+    assert_eq!(door.get("/v1/status").header("cache-control"), "no-store");
+}
+
 /// A listing comes in pages, or as lines of which the last one says that it was all.
 #[test]
 fn listings_say_that_they_are_done() {

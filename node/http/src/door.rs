@@ -208,6 +208,8 @@ impl Door {
 pub(crate) fn finished(mut response: Response<Body>) -> Response {
     let headers = response.headers_mut();
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
+    // without a tag a cache cannot ask whether its copy is still good
+    let keep = if headers.contains_key(header::ETAG) { "no-cache" } else { "no-store" };
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static(keep));
     response
 }
