@@ -10,7 +10,8 @@
 //!
 //! `atoll get` reads every kind; `atoll del` deletes every kind but `max`.
 
-use atoll_client::{Kind, Operation, WriteReply};
+use atoll_client::{ContextToken, Kind, Operation, WriteReply};
+use atoll_documents::choices::parse_context;
 use clap::{Args, Subcommand};
 
 use crate::{
@@ -113,6 +114,9 @@ pub struct ByArgs {
     /// How much
     #[arg(default_value_t = 1, value_parser = clap::value_parser!(i64).range(0..))]
     by: i64,
+    /// For a strong key: the context of a read before the first attempt, the same in each repetition
+    #[arg(long, value_name = "CONTEXT", value_parser = parse_context, requires = "operation")]
+    context: Option<ContextToken>,
     #[command(flatten)]
     choices: Choices,
 }
@@ -154,16 +158,16 @@ pub struct HasArgs {
 
 /// Runs `atoll counter`.
 pub async fn counter(command: CounterCommand, cluster: Option<&str>, format: Format) -> Result<()> {
-    let once = |by| Operation::Increment(atoll_client::Increment::Once(by));
-    match command {
-        CounterCommand::Incr(ByArgs { key, by, choices }) => {
-            change(&key, once(by), "counted", &choices, cluster, format).await
-        }
-        CounterCommand::Decr(ByArgs { key, by, choices }) => {
-            change(&key, once(-by), "counted", &choices, cluster, format).await
-        }
-        CounterCommand::Get(args) => read(args, Kind::Counter, cluster, format).await,
-    }
+    let (sign, ByArgs { key, by, context, choices }) = match command {
+        CounterCommand::Incr(args) => (1, args),
+        CounterCommand::Decr(args) => (-1, args),
+        CounterCommand::Get(args) => return read(args, Kind::Counter, cluster, format).await,
+    };
+    let once = Operation::Increment(atoll_client::Increment::Once(sign * by));
+    let caller = SessionClient::connect(&choices, cluster).await?;
+    let counted = caller.change(&key, &once, context.as_ref()).await;
+    caller.close().await;
+    put::show("atoll.change/v1", "counted", &key, &counted?, &caller.telling(format))
 }
 
 /// Runs `atoll set`.

@@ -217,6 +217,37 @@ fn only_what_has_a_tag_is_cached() {
     assert_eq!(door.get("/v1/status").header("cache-control"), "no-store");
 }
 
+/// After a restart, keys that had been changed more than 64 times refused every numbered transaction and `counter incr`, for ever: neither could say
+/// that it was younger than what the key had forgotten.
+#[test]
+fn old_keys_take_numbered_changes() {
+    let testnet = Testnet::up(1, 37_140);
+    testnet.ok(&["bucket", "create", "bank", "--kind", "strong"]);
+    let door = Door::of(&testnet);
+    let transact = |number: &str, changes: &Value| {
+        let body = json!({"changes": changes}).to_string();
+        door.ask("POST", "/v1/buckets/bank/tx", &[("Idempotency-Key", number)], body.as_bytes())
+    };
+    let read = |key: &str| door.get(&format!("/v1/buckets/bank/keys/{key}"));
+    let mut both = json!([{"key": "ann", "increment": 1}, {"key": "ben", "increment": 1}]);
+    for _ in 0..70 {
+        transact("", &both).is(200);
+    }
+    testnet.ok(&["testnet", "restart", "n1"]);
+    until("the door reaches the node", || read("ann").status == 200);
+    transact("1", &both).problem(409, "outcome forgotten");
+
+    let context = read("ann").header("atoll-context").to_owned();
+    both[0]["context"] = json!(context);
+    both[1]["context"] = json!(read("ben").header("atoll-context"));
+    let count = ["counter", "incr", "ann", "--bucket", "bank", "--timeout", "10s"];
+    for _ in 0..2 {
+        transact("2", &both).is(200);
+        testnet.ok(&[&count[..], &["--operation", "3", "--context", &context]].concat());
+    }
+    assert_eq!([read("ann").body, read("ben").body], [b"72", b"71"]);
+}
+
 /// A listing comes in pages, or as lines of which the last one says that it was all.
 #[test]
 fn listings_say_that_they_are_done() {

@@ -7,7 +7,6 @@ use std::{
     time::Duration,
 };
 
-use atoll_antientropy::ContextToken;
 use atoll_ring::{Epoch, NodeId, Update, View};
 use atoll_transport::{DialError, Expect, Identity, Link, Peers, Quic, tls::IDLE_LIMIT};
 use atoll_wire::{
@@ -18,7 +17,7 @@ use tokio::{task::JoinSet, time::Instant};
 
 use crate::{
     ConnectError, Obstacle, Profile, buckets::Buckets, in_flight::InFlight, retries::Retries,
-    seeds::Seeds, throttle::Throttle,
+    seeds::Seeds, strong::step_of, throttle::Throttle,
 };
 
 /// A connection to a cluster. Cheap to share behind an `Arc`; all methods take `&self`.
@@ -47,12 +46,8 @@ impl Client {
 
     /// An answer about a strong key has come.
     pub(crate) fn hear(&self, how_far: &Bytes) {
-        let step = |token: &Bytes| {
-            let context = ContextToken::from(token.clone()).peek().ok()?;
-            context.iter().map(|known| known.hi).max()
-        };
         let mut heard = self.heard.lock().expect("no panic holds it");
-        if step(how_far) > step(&heard) {
+        if step_of(how_far) > step_of(&heard) {
             heard.clone_from(how_far);
         }
     }

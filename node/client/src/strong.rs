@@ -11,7 +11,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::{
-    Client, Condition, Options, ReadReply, RequestError, WriteReply,
+    Client, Condition, ContextToken, Options, ReadReply, RequestError, WriteReply,
     request::{nonsense, written},
 };
 
@@ -139,6 +139,12 @@ impl Client {
             pause *= 2;
         }
     }
+}
+
+/// How far strong keys had come when a node gave out this context.
+pub(crate) fn step_of(context: &Bytes) -> Option<u64> {
+    let context = ContextToken::from(context.clone()).peek().ok()?;
+    context.iter().map(|known| known.hi).max()
 }
 
 pub(crate) fn is(error: &RequestError, code: ErrorCode) -> bool {

@@ -11,10 +11,10 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    Client, Condition, Options, ReadReply, RequestError,
+    Client, Condition, ContextToken, Options, ReadReply, RequestError,
     request::nonsense,
     send::only_there,
-    strong::{is, unsure},
+    strong::{is, step_of, unsure},
 };
 
 /// The pause before a transaction is begun again, at most, the first time.
@@ -30,6 +30,8 @@ const SNAPSHOTS_MAX: usize = 5;
 pub struct Transaction<'a> {
     client: &'a Client,
     parts: Vec<Part>,
+    /// The newest context that was given to [`Transaction::having_read`].
+    read: Bytes,
 }
 
 impl Client {
@@ -51,7 +53,7 @@ impl Client {
     /// # }
     /// ```
     pub fn transaction(&self) -> Transaction<'_> {
-        Transaction { client: self, parts: Vec::new() }
+        Transaction { client: self, parts: Vec::new(), read: Bytes::new() }
     }
 
     /// Reads several keys of a strong bucket as they were at one moment.
@@ -127,6 +129,18 @@ impl Transaction<'_> {
         self
     }
 
+    /// The context of a read of one of its keys, for a transaction with a number of its own ([`Options::operation`]).
+    ///
+    /// A key remembers only its latest changes. The context tells it that the transaction is younger than those it has forgotten. So read each
+    /// key before the first attempt, and give the same contexts to every repetition: with newer ones it may be made twice.
+    #[must_use]
+    pub fn having_read(mut self, context: &ContextToken) -> Self {
+        if step_of(context.as_bytes()) > step_of(&self.read) {
+            self.read = context.as_bytes().clone();
+        }
+        self
+    }
+
     fn push(&mut self, key: &[u8], operation: Bytes) {
         let key = Bytes::copy_from_slice(key);
         self.parts.push(Part { key, condition: Condition::None, token: 0, operation });
@@ -161,7 +175,7 @@ impl Transaction<'_> {
         let deadline = Instant::now() + Duration::from_millis(timeout.into());
         // who brings a number may have sent it before: what we have heard since says nothing of that
         let own_number = options.operation;
-        let heard = if own_number.is_some() { Bytes::new() } else { client.heard() };
+        let heard = if own_number.is_some() { self.read.clone() } else { client.heard() };
         let mut number = own_number.unwrap_or_else(rand::random);
         let mut asked = Transact::of(heard, own_number.is_some(), &self.parts);
         if asked.parts.len() > TRANSACTION_TAIL_BYTES_MAX {

@@ -202,6 +202,7 @@ pub(crate) fn status_of_code(code: ErrorCode) -> StatusCode {
         | E::TooManyBuckets
         | E::TokenTooOld
         | E::TransactionAborted
+        | E::OutcomeForgotten
         | E::NotANumber => StatusCode::CONFLICT,
         E::WriteQuorumNotMet
         | E::ReadQuorumNotMet
@@ -224,7 +225,6 @@ pub(crate) fn status_of_code(code: ErrorCode) -> StatusCode {
         | E::Removed
         | E::BadFaults
         | E::BadGrant
-        | E::OutcomeForgotten
         | E::Internal => StatusCode::INTERNAL_SERVER_ERROR,
     }
 }

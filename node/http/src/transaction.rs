@@ -13,7 +13,7 @@
 use std::time::Duration;
 
 use atoll_client::{Condition, Kind, Options, Transaction};
-use atoll_documents::{key::transacted, name::Name};
+use atoll_documents::{choices::parse_context, key::transacted, name::Name};
 use axum::{http::StatusCode, response::Response};
 use serde::Deserialize;
 
@@ -45,6 +45,8 @@ struct Change {
     if_absent: Option<Yes>,
     if_value: Option<Text>,
     if_at_least: Option<Number<i64>>,
+    /// Of a read of this key before the first attempt; see [`Transaction::having_read`].
+    context: Option<String>,
 }
 
 /// POST of a transaction.
@@ -70,9 +72,13 @@ pub(crate) async fn commit(request: &Request) -> Result<Response, Problem> {
     Ok(document(&transacted(keys.iter().zip(&agreed))))
 }
 
-fn add(transaction: Transaction<'_>, change: Change) -> Result<Transaction<'_>, String> {
+fn add(mut transaction: Transaction<'_>, change: Change) -> Result<Transaction<'_>, String> {
     let Change { key: Text(key), put, increment, delete, .. } = &change;
     let condition = change.condition()?;
+    if let Some(context) = &change.context {
+        let context = parse_context(context).map_err(|why| format!("`context`: {why}"))?;
+        transaction = transaction.having_read(&context);
+    }
     let transaction = match (put, increment, delete) {
         (Some(Text(value)), None, None) => transaction.put(key, value.clone()),
         (None, Some(Number(by)), None) => transaction.add(key, *by),

@@ -294,7 +294,7 @@ fn answer(node: &Node, wish: &Wish, decided: Decided, tried: bool) -> Result<Rep
     match came {
         None | Some(Err(Unanswerable::Forgotten)) => {
             let detail = "so much has happened to the key since the request was first sent that its owners cannot say whether it was \
-                          done; read the key, and ask anew";
+                          done; read the key, and ask anew with the context of that answer";
             let effect = if tried || was_sent { Effect::Unknown } else { Effect::NotApplied };
             let failure =
                 refuse(ErrorCode::OutcomeForgotten, detail.into(), agreed.revision, receipt);
