@@ -66,7 +66,7 @@ pub fn repairs() -> impl TypedValueParser<Value = Repair> {
 pub async fn run(args: Args, cluster: Option<&str>, format: Format) -> Result<()> {
     let mut caller = SessionClient::connect(&args.choices, cluster).await?;
     caller.options.repair = args.repair;
-    caller.options.token = args.under.token;
+    caller.options.token = args.under.token.unwrap_or(0);
     let read = caller.read(&args.key).await;
     caller.close().await;
     let read = read?;

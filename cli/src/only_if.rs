@@ -1,6 +1,7 @@
 //! Conditions on a change: what must be so of a strong key for it to be made.
 
 use atoll_client::{Condition, Options};
+use atoll_documents::choices::parse_token;
 use clap::Args;
 
 /// Under which lock something is done.
@@ -8,8 +9,8 @@ use clap::Args;
 #[command(next_help_heading = "Conditions, for strong buckets")]
 pub struct UnderLock {
     /// The token of the lock under which this is done: a key that has seen a greater one refuses it
-    #[arg(long, value_name = "TOKEN", default_value_t = 0, hide_default_value = true)]
-    pub token: u64,
+    #[arg(long, value_name = "TOKEN", value_parser = parse_token)]
+    pub token: Option<u64>,
 }
 
 /// What must be so. At most one of them.
@@ -37,7 +38,7 @@ pub struct OnlyIf {
 impl OnlyIf {
     /// Puts them among the choices for a request.
     pub fn choose(&self, under: UnderLock, options: &mut Options) {
-        (options.only_if, options.token) = (self.condition(), under.token);
+        (options.only_if, options.token) = (self.condition(), under.token.unwrap_or(0));
     }
 
     /// As it travels.

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use atoll_client::{Agreement, Options, Transaction};
-use atoll_documents::key;
+use atoll_documents::{choices::parse_token, key};
 use clap::{Args as ClapArgs, Parser, Subcommand};
 
 use crate::{
@@ -57,8 +57,8 @@ pub struct Args {
     bucket: String,
 
     /// The token of the lock under which this is done: a key that has seen a greater one refuses it
-    #[arg(long, value_name = "TOKEN", default_value_t = 0, hide_default_value = true)]
-    token: u64,
+    #[arg(long, value_name = "TOKEN", value_parser = parse_token)]
+    token: Option<u64>,
 
     /// For all of it
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = humantime::parse_duration)]
@@ -114,7 +114,7 @@ pub async fn run(args: Args, cluster: Option<&str>, format: Format) -> Result<()
     let client = connect(cluster).await?;
     let options = Options {
         bucket: Some(args.bucket),
-        token: args.token,
+        token: args.token.unwrap_or(0),
         timeout: Some(args.timeout),
         ..Options::default()
     };

@@ -248,6 +248,21 @@ fn old_keys_take_numbered_changes() {
     assert_eq!([read("ann").body, read("ben").body], [b"72", b"71"]);
 }
 
+/// A read could not show a token over HTTP; and token 0 passed every fence, there and on the command line.
+#[test]
+fn no_older_token_passes_a_fence() {
+    let testnet = Testnet::up(1, 37_150);
+    testnet.ok(&["bucket", "create", "wiki", "--kind", "strong"]);
+    let door = Door::of(&testnet);
+    let with = |token: u64| format!("/v1/buckets/wiki/keys/page?token={token}");
+    door.get(&with(5)).problem(404, "no value");
+    door.put(&with(4), b"x").problem(409, "token too old");
+    door.put(&with(0), b"x").problem(400, "bad request");
+    assert_eq!(testnet.run(&["put", "page", "x", "--bucket", "wiki", "--token", "0"]).code, 2);
+    door.reader(&testnet).get(&with(9)).problem(403, "not permitted");
+    door.put(&with(5), b"x").is(200);
+}
+
 /// A listing comes in pages, or as lines of which the last one says that it was all.
 #[test]
 fn listings_say_that_they_are_done() {

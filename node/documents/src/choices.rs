@@ -51,3 +51,12 @@ const TTL_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 pub fn context_text(context: &ContextToken) -> String {
     BASE64URL_NOPAD.encode(context.as_bytes())
 }
+
+/// The fencing token of a lock. 0 travels as "under no lock" and would pass every fence, so it is refused.
+///
+/// # Errors
+/// What a token is.
+pub fn parse_token(text: &str) -> Result<u64, String> {
+    let token = text.parse().ok().filter(|token| *token > 0);
+    token.ok_or_else(|| "a token is a number above 0: ATOLL_LOCK_TOKEN of `atoll lock`".into())
+}

@@ -14,6 +14,7 @@ use atoll_client::{
     RequestError, Seen, Sibling, WriteReply,
 };
 use atoll_documents::{choices::context_text, compact, key, reading};
+use atoll_wire::Right;
 use axum::{
     http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
@@ -42,7 +43,13 @@ pub(crate) fn document(document: &impl Serialize) -> Response {
 pub(crate) async fn read(request: &Request) -> Result<Response, Problem> {
     let session = request.session()?;
     let options = request.options()?;
-    let read = read_key(request, session.as_ref(), &options).await;
+    let read = match options.token {
+        0 => read_key(request, session.as_ref(), &options).await,
+        _ => {
+            request.check_right(Right::Write)?; // the key keeps the token, and refuses older writers
+            request.door.client.read_under_lock(&request.named.key, &options).await
+        }
+    };
     let read = read.map_err(|error| Problem::of(Asked::Read, &error))?;
     let mut response = shown(request, &read)?;
     if response.status().is_success()

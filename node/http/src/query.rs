@@ -6,7 +6,10 @@
 use std::time::Duration;
 
 use atoll_client::{Condition, NodeId, Options, Repair};
-use atoll_documents::{choices::parse_ttl, key::parse_page};
+use atoll_documents::{
+    choices::{parse_token, parse_ttl},
+    key::parse_page,
+};
 use atoll_ring::{Quorum, QuorumRequest};
 use bytes::Bytes;
 use data_encoding::BASE64URL_NOPAD;
@@ -91,7 +94,11 @@ pub(crate) const CHOICES: &[Choice] = &[
         "What happens to owners that are behind a read.",
     ),
     choice("ttl", TTL, "How long the value is shown, such as `1h`; or `forever`."),
-    choice("token", NUMBER, "The token of the lock under which this is done; strong buckets."),
+    choice(
+        "token",
+        Form::Number(1, u64::MAX),
+        "The token of the lock under which this is done; strong buckets.",
+    ),
     choice("if-value", Form::Text, "Only if this is the value; strong buckets."),
     choice(
         "if-at-least",
@@ -177,7 +184,7 @@ impl Query {
                 self.options.repair = Some(mode.ok_or("async, blocking or none")?);
             }
             "ttl" => self.options.ttl = parse_ttl(text)?,
-            "token" => self.options.token = number(text)?,
+            "token" => self.options.token = parse_token(text)?,
             "if-at-least" => self.options.only_if = Condition::AtLeast(number(text)?),
             "key64" => {
                 let key = BASE64URL_NOPAD.decode(text.as_bytes());

@@ -130,7 +130,7 @@ pub(crate) const RESOURCES: &[Resource] = &[
         path: "/v1/buckets/{bucket}/keys/{key}",
         deed: Deed::Read,
         needs: Needs::Right(Right::Read),
-        takes: &[QUORUM, KEY, &["repair", "trace", "dot"]],
+        takes: &[QUORUM, KEY, &["repair", "trace", "dot", "token"]],
         headers: &[SESSION, UNLESS_SEEN],
         body: None,
         says: "Read a key",

@@ -311,7 +311,7 @@ fn answer(node: &Node, wish: &Wish, decided: Decided, tried: bool) -> Result<Rep
         }
         Some(Ok(Came::Outdated { token })) => {
             let detail = format!(
-                "token {} was shown, and the key has seen {token}: the lock is somebody else's by now; nothing was changed",
+                "token {} was shown, and the key has seen {token}: the lock is somebody else's by now, or the key is used under another lock; nothing was changed",
                 wish.token
             );
             Err(refuse(ErrorCode::TokenTooOld, detail, agreed.revision, receipt))
