@@ -263,6 +263,35 @@ fn no_older_token_passes_a_fence() {
     door.put(&with(5), b"x").is(200);
 }
 
+/// A key of a batch fails alone, a batch that makes no sense changes nothing, and a reader's token changes nothing either.
+#[test]
+fn many_keys_have_an_outcome_each() {
+    let testnet = Testnet::up(1, 37_160);
+    let door = Door::of(&testnet);
+    let many = |door: &Door, batch: Value| {
+        door.ask("POST", "/v1/buckets/default/many?timeout=10s", &[], batch.to_string().as_bytes())
+    };
+    let put = |key| json!({"key": key, "put": "old"});
+    many(&door, json!({"change": [put("a"), put("b"), put("c"), put("d")]})).is(200);
+    let change = json!([
+        {"key": "a", "put": "new"},
+        {"key": "b", "delete": true},
+        {"key": "c", "increment": 1},
+        {"key": "d", "put": "beside", "context": "none"},
+    ]);
+    let done = many(&door, json!({"change": change, "get": ["a", "b", "c", "d"]})).is(200).json();
+    assert_eq!(done["changed"][2]["title"], "wrong kind", "{done}");
+    let values = [0, 1, 2, 3].map(|at| done["found"][at]["values"].as_array().map(Vec::len));
+    assert_eq!(values, [1, 0, 1, 2].map(Some), "{done}");
+
+    many(&door, json!({"change": [put("a"), put("a")]})).problem(400, "bad request");
+    many(&door, json!({"change": [put("a")], "get": vec!["a"; 256]})).problem(400, "bad request");
+    let reader = door.reader(&testnet);
+    many(&reader, json!({"change": [put("a")]})).problem(403, "not permitted");
+    let read = many(&reader, json!({"get": vec!["a"; 256]})).is(200).json();
+    assert_eq!(read["found"][255]["values"][0]["text"], "new");
+}
+
 /// A listing comes in pages, or as lines of which the last one says that it was all.
 #[test]
 fn listings_say_that_they_are_done() {

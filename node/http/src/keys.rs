@@ -205,7 +205,7 @@ pub(crate) async fn delete(request: &Request) -> Result<Response, Problem> {
 }
 
 /// Who says no context leaves it to the coordinator to see what is there.
-async fn write_seen(
+pub(crate) async fn write_seen(
     request: &Request,
     schema: &'static str,
     operation: &Operation,

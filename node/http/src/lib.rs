@@ -14,6 +14,7 @@ mod guard;
 mod health;
 mod keys;
 mod listing;
+mod many;
 mod metrics;
 #[cfg(test)]
 mod monitoring;

@@ -11,6 +11,7 @@ use axum::{
 use serde_json::{Map, Value, json};
 
 use crate::{
+    many::KEYS_MAX,
     problem::{OWN, PROBLEM_JSON, status_of_code},
     query::{CHOICES, Choice, Form},
     resources::{Answer, BYTES, Body, Header, JSON_IF_ASKED, Method, Needs, RESOURCES, Resource},
@@ -153,6 +154,7 @@ fn brought(body: Body) -> Value {
     let schema = match body {
         Body::Value => return json!({BYTES: {"schema": any_bytes()}}),
         Body::Operation => "#/components/schemas/Operation",
+        Body::Many => "#/components/schemas/Batch",
         Body::Transaction => "#/components/schemas/Transaction",
     };
     json!({"application/json": {"schema": {"$ref": schema}}})
@@ -183,6 +185,7 @@ fn schemas() -> Value {
         },
         "Operation": one_of_these(operations(), &[]),
         "Field": one_of_these(operations_of_a_field(), &["field", "kind"]),
+        "Batch": batch(&bytes),
         "Transaction": {
             "type": "object",
             "required": ["changes"],
@@ -242,6 +245,22 @@ fn operations_of_a_field() -> Value {
     properties["field"] = json!({"$ref": "#/components/schemas/Bytes"});
     properties["kind"] = json!({"enum": Kind::MERGED.map(Kind::word)});
     properties
+}
+
+/// Changes, each with a key, one operation and perhaps a context; and keys to be read.
+fn batch(bytes: &Value) -> Value {
+    let mut properties = operations();
+    properties["delete"] = json!({"const": true});
+    properties["key"] = bytes.clone();
+    properties["context"] = json!({"type": "string"});
+    let mut change = one_of_these(properties, &["key"]);
+    change["maxProperties"] = json!(3);
+    let list = |items: &Value| json!({"type": "array", "items": items, "maxItems": KEYS_MAX});
+    json!({
+        "type": "object",
+        "additionalProperties": false,
+        "properties": {"change": list(&change), "get": list(bytes)},
+    })
 }
 
 /// One key of a transaction: at most one change and one condition, and at least one of both.

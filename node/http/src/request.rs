@@ -42,7 +42,7 @@ const DRAIN_LIMIT: Duration = Duration::from_secs(2);
 /// Most bytes of an operation in JSON: one of the largest size, in base64.
 const OPERATION_BYTES_MAX: usize = 2 << 20;
 
-/// Most bytes of a transaction in JSON: 4 MiB of values, in base64.
+/// Most bytes of a transaction or a batch in JSON: 4 MiB of values, in base64.
 const TRANSACTION_BYTES_MAX: usize = 6 << 20;
 
 pub(crate) const CONTEXT: HeaderName = HeaderName::from_static("atoll-context");
@@ -184,7 +184,7 @@ pub(crate) async fn read_body(
     let bytes_max = match kind {
         resources::Body::Value => VALUE_BYTES_MAX,
         resources::Body::Operation => OPERATION_BYTES_MAX,
-        resources::Body::Transaction => TRANSACTION_BYTES_MAX,
+        resources::Body::Transaction | resources::Body::Many => TRANSACTION_BYTES_MAX,
     };
     if headers.contains_key(header::CONTENT_RANGE) {
         return Err(Problem::bad_request("a value is stored whole: send it without Content-Range"));

@@ -37,6 +37,7 @@ pub(crate) enum Deed {
     Change,
     Delete,
     Keys,
+    Many,
     Watch,
     Transact,
     Buckets,
@@ -77,6 +78,8 @@ pub(crate) enum Body {
     Operation,
     /// Several changes in JSON.
     Transaction,
+    /// Reads and changes of many keys in JSON.
+    Many,
 }
 
 /// An answer: its status, its media type, and when it comes.
@@ -225,6 +228,17 @@ pub(crate) const RESOURCES: &[Resource] = &[
         body: Some(Body::Transaction),
         says: "Change several strong keys: all, or none",
         answers: &[Answer(200, JSON, "All are changed")],
+    },
+    Resource {
+        method: Method::Post,
+        path: "/v1/buckets/{bucket}/many",
+        deed: Deed::Many,
+        needs: Needs::Right(Right::Read), // and to write, if it has a change
+        takes: &[QUORUM],
+        headers: &[],
+        body: Some(Body::Many),
+        says: "Change and read up to 256 keys, each by itself",
+        answers: &[Answer(200, JSON, "A document or a problem for each key")],
     },
     about("/v1/buckets", Deed::Buckets, "The buckets that the token may read"),
     Resource {
