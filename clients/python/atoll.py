@@ -25,6 +25,7 @@ import urllib.parse
 import uuid
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any, Union
 
 __all__ = ["Atoll", "Bucket", "Problem", "Read", "Siblings"]
@@ -51,6 +52,7 @@ class Read:
 
     values: list[bytes]
     context: str | None
+    revision: int | None = None  # of a strong key
 
     @property
     def value(self) -> bytes | None:
@@ -95,7 +97,9 @@ class Atoll:
                     return response.headers, answer
                 failure = problem = Problem(response.status, json.loads(answer or b"{}"))
                 is_unclear = is_unclear or problem.effect != "not applied"
-                if is_unclear:  # an earlier attempt may have left more behind than the last one says
+                if method == "GET":  # also the read before a change
+                    problem.effect = "not applied"
+                elif is_unclear:  # an earlier attempt may have left more behind than the last one says
                     problem.effect = "unknown"
                 if response.status not in (429, 502, 503, 504):
                     raise failure
@@ -152,10 +156,12 @@ class Bucket:
         """All values of a key that holds bytes."""
         document = self._document(key)
         values = document.get("values", [document] if "base64" in document else [])
-        return Read([base64.b64decode(value["base64"]) for value in values], document.get("context"))
+        revision = int(document["revision"]) if "revision" in document else None
+        return Read([base64.b64decode(value["base64"]) for value in values], document.get("context"), revision)
 
     def put(self, key: Text, value: Text, seen: Read | None = None) -> None:
-        """Stores a value in place of what was `seen`, or of what is there now."""
+        """Stores a value in place of what was `seen`, or of what is there now. A strong key that has changed
+        since it was `seen` refuses it, with status 412."""
         self._change("PUT", key, value.encode() if isinstance(value, str) else value, seen)
 
     def delete(self, key: Text, seen: Read | None = None) -> None:
@@ -163,11 +169,16 @@ class Bucket:
         self._change("DELETE", key, b"", seen)
 
     def count(self, key: Text) -> int:
-        """What a counter stands at."""
-        return int(self._document(key).get("value", 0))
+        """What a counter stands at, or a strong key that holds a number."""
+        document = self._document(key)
+        return int(base64.b64decode(document["base64"]) if "base64" in document else document.get("value", 0))
 
     def increment(self, key: Text, by: int = 1) -> None:
-        """Adds to a counter, once. If it ends `unknown` do not repeat it: the next increment makes it certain."""
+        """Adds to a counter, once. If it ends `unknown` do not repeat it: the next increment makes it certain.
+        Not so of a strong key: read that to know."""
+        if self._is_strong:
+            self._change("POST", key, json.dumps({"increment": str(by)}).encode(), None)
+            return
         with self._lock:  # a counter hears the running total of this object, and the newest one is what counts
             target = self._target(key)
             sequence, total = self._totals.get(target, (0, 0))
@@ -204,6 +215,13 @@ class Bucket:
             if page is None:
                 return
 
+    @cached_property
+    def _is_strong(self) -> bool:
+        for bucket in json.loads(self._atoll.ask("GET", "/v1/buckets", {})[1])["buckets"]:
+            if self._name in (bucket["name"], bucket["reach"]):
+                return bool(bucket["kind"] == "strong")
+        return bool(self._document("any")["kind"] == "strong")  # the door says what is wrong with the name
+
     def _document(self, key: Text) -> dict[str, Any]:
         document: dict[str, Any] = json.loads(self._ask("GET", key, {"Accept": "application/json"}))
         return document
@@ -213,6 +231,10 @@ class Bucket:
 
     def _change(self, method: str, key: Text, value: bytes, seen: Read | None) -> None:
         headers = {"Idempotency-Key": uuid.uuid4().hex}
+        if seen is not None and seen.revision is not None:
+            headers["If-Match"] = f'"{seen.revision}"'
+        if seen is None and self._is_strong:
+            seen = self.get(key)  # its context tells the key that this number is none of those it has forgotten
         if seen is not None:
             headers["Atoll-Context"] = seen.context or "none"
         self._ask(method, key, headers, value)

@@ -28,7 +28,7 @@ class AgainstATestnet(unittest.TestCase):
             cls.environment.pop(name, None)
         cls.addClassCleanup(cls.run_atoll, "testnet", "down")
         cls.run_atoll("testnet", "up", "--nodes", "3", "--base-port", "38000", "--allow-faults")
-        for kind in ("counter", "set"):
+        for kind in ("counter", "set", "strong"):
             cls.run_atoll("bucket", "create", kind, "--kind", kind)
         lines = cls.run_atoll("testnet", "env").splitlines()
         variables = dict(line.removeprefix("export ").split("=", 1) for line in lines)
@@ -71,6 +71,25 @@ class AgainstATestnet(unittest.TestCase):
         with self.assertRaises(Problem) as refused:
             tags.put("photo", "a register's")
         self.assertEqual((refused.exception.status, refused.exception.effect), (409, "not applied"))
+
+    def test_strong_keys_compare_before_they_set(self) -> None:
+        """`seen` was ignored: the second of two writers replaced a value that it had never seen."""
+        seats = self.atoll.bucket("strong")
+        free = seats.get("12A")
+        seats.put("12A", "ann", free)
+        with self.assertRaises(Problem) as refused:
+            seats.put("12A", "ben", free)
+        self.assertEqual((refused.exception.status, seats.get("12A").value), (412, b"ann"))
+
+    def test_strong_keys_that_are_old_can_be_changed(self) -> None:
+        """After 64 changes and a restart every put ended with `outcome forgotten`. A number was read as 0."""
+        bank = self.atoll.bucket("strong")
+        for number in range(70):
+            bank.put("ann", str(number))
+        self.run_atoll("testnet", "restart", "all")
+        bank.put("ann", "100")
+        bank.increment("ann", 5)
+        self.assertEqual(bank.count("ann"), 105)
 
     def test_sessions(self) -> None:
         """With one answer each, a reader could meet an owner that has not heard of the write. In a session never."""
