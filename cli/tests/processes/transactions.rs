@@ -61,6 +61,22 @@ fn a_new_process_changes_an_old_key() {
     testnet.ok(&["tx", "--bucket", "bank", "-e", "put new 1", "-e", "put busy 70"]);
 }
 
+/// When the number of replicas rises and falls, other nodes come to be the first three owners of a key. They go on with its latest value.
+#[test]
+fn strong_keys_outlive_changes_of_the_replicas() {
+    let testnet = Testnet::up_with_partitions(5, 37_170, 64);
+    testnet.ok(&["bucket", "create", "bank", "--kind", "strong"]);
+    let count_all = |condition: &str| {
+        let lines: Vec<String> = (0..64).map(|key| format!("incr {key} {condition}")).collect();
+        testnet.ok(&["tx", "--bucket", "bank", "--timeout", "30s", "-e", &lines.join("\n")]);
+    };
+    count_all("--if-absent");
+    for (replicas, condition) in [("5", "--if-value 1"), ("3", "--if-value 2")] {
+        testnet.ok(&["cluster", "replicas", replicas, "--yes", "--wait"]);
+        count_all(condition);
+    }
+}
+
 /// Entries have one order, and a reader goes on after a number whose writer has died. What is no transaction is refused.
 #[test]
 fn a_log_goes_on_without_its_dead() {
