@@ -165,6 +165,20 @@ impl Reading {
         }
     }
 
+    /// How many elements this has that `other` lacks: elements of sets and names in maps, at any depth. A set or map inside a
+    /// map counts by what it holds. A name with values of several other kinds counts once.
+    pub fn elements_not_in(&self, other: &Reading) -> usize {
+        match (self, other) {
+            (Reading::Set(ours), Reading::Set(theirs)) => {
+                ours.iter().filter(|element| theirs.binary_search(element).is_err()).count()
+            }
+            (Reading::Set(ours), _) => ours.len(),
+            (Reading::Map(ours), Reading::Map(theirs)) => fields_not_in(ours, theirs),
+            (Reading::Map(ours), _) => fields_not_in(ours, &[]),
+            _ => 0,
+        }
+    }
+
     /// The canonical bytes: the kind's number, then
     ///
     /// ```text
@@ -270,6 +284,20 @@ impl Reading {
             },
         })
     }
+}
+
+fn fields_not_in(ours: &[(Field, Reading)], theirs: &[(Field, Reading)]) -> usize {
+    fn names(fields: &[(Field, Reading)]) -> BTreeSet<&Bytes> {
+        let leaves =
+            fields.iter().filter(|(field, _)| !matches!(field.kind, Kind::Set | Kind::Map));
+        leaves.map(|(field, _)| &field.name).collect()
+    }
+    let nothing = Reading::Map(Vec::new());
+    let nested = ours.iter().map(|(field, reading)| {
+        let index = theirs.binary_search_by(|(other, _)| other.cmp(field));
+        reading.elements_not_in(index.map_or(&nothing, |index| &theirs[index].1))
+    });
+    names(ours).difference(&names(theirs)).count() + nested.sum::<usize>()
 }
 
 fn yes_or_no(reader: &mut Reader) -> Result<bool, DecodeError> {

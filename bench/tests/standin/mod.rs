@@ -263,7 +263,13 @@ impl Node {
         seen.add(&event);
         let dot = (event.actor.node, event.actor.incarnation, event.counter);
         let (context, session) = (seal(&write.key, &seen), Bytes::new());
-        Reply::Written(Stored { context, session, dot, receipt: self.receipt() })
+        Reply::Written(Stored {
+            context,
+            session,
+            dot,
+            receipt: self.receipt(),
+            returned: Default::default(),
+        })
     }
 
     fn get(&self, get: &Get) -> Found {
@@ -310,6 +316,7 @@ impl Node {
             context,
             dot: (self.id.0, 0, revision),
             receipt: self.receipt_of(revision, round_trips),
+            returned: Default::default(),
         })
     }
 

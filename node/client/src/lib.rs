@@ -61,7 +61,7 @@ pub use log::{Entry, Log, Page};
 pub use many::KeyChange;
 pub use options::{Options, TIMEOUT, Ttl};
 pub use profile::{Profile, ProfileError, ProfileFile};
-pub use request::{Explanation, GetReply, ReadReply, Value, WriteReply};
+pub use request::{After, Explanation, GetReply, ReadReply, Value, WriteReply};
 pub use ring::ProposeError;
 pub use seen::{Missed, Seen};
 pub use session::{

@@ -31,6 +31,9 @@ pub struct Options {
     /// The token of the lock under which a change is made ([`Lock::token`](crate::Lock::token)); of strong buckets only. A key that has seen a greater one refuses the change.
     /// 0: there is none.
     pub token: u64,
+    /// A change answers with the reading after it ([`WriteReply::after`](crate::WriteReply::after)). It goes to the key's first
+    /// reachable owner instead of a random one, so that concurrent writers see each other's changes. Default: no.
+    pub returning: bool,
     /// Whoever works on it notes each step; they come back in the receipt. Default: no.
     pub trace: bool,
     /// It is sent even if the nodes refuse most of what this client asks for. Default: then it may end as

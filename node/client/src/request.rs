@@ -8,8 +8,8 @@ use atoll_antientropy::{Actor, ContextToken, Dot, Kind, Operation, Reading, Sibl
 use atoll_ring::{Epoch, NodeId, Quorum};
 use atoll_wire::{
     DotParts, Effect, ErrorCode, Explain, Explained, Failure, Found, Get, LegsQuery, LegsReport,
-    NodeStatus, Receipt, Repair, Reply, Request, StatusQuery, Stored, Write, bucket::Definition,
-    limits::KEY_BYTES_MAX,
+    NodeStatus, Receipt, Repair, Reply, Request, Returned, StatusQuery, Stored, Write,
+    bucket::Definition, limits::KEY_BYTES_MAX,
 };
 use bytes::Bytes;
 
@@ -102,6 +102,19 @@ pub struct WriteReply {
     pub dot: Dot,
     /// Who acknowledged.
     pub receipt: Receipt,
+    /// What [`Options::returning`] asked for. None for strong keys, for many keys at once, and from nodes of an earlier version.
+    pub after: Option<After>,
+}
+
+/// The coordinator's copy of a key right after a change. It is no quorum read, and [`WriteReply::context`] does not cover it.
+#[derive(Clone, Debug)]
+pub struct After {
+    /// What there is.
+    pub reading: Reading,
+    /// Elements that the change added, as [`Reading::elements_not_in`] counts them.
+    pub added: u32,
+    /// Elements that it removed.
+    pub removed: u32,
 }
 
 /// What would happen to a request.
@@ -251,6 +264,7 @@ impl Client {
         let key = Bytes::copy_from_slice(key);
         let write = Write {
             condition: options.only_if,
+            returning: options.returning && !is_strong,
             context: token_bytes(context),
             session,
             ttl_ms: options.ttl_ms(),
@@ -403,11 +417,13 @@ pub(crate) fn token_bytes(context: Option<&ContextToken>) -> Bytes {
 }
 
 pub(crate) fn written(stored: Stored) -> WriteReply {
+    let Returned { added, removed, reading } = stored.returned;
     WriteReply {
         context: ContextToken::from(stored.context),
         session: (!stored.session.is_empty()).then(|| ContextToken::from(stored.session)),
         dot: dot(stored.dot),
         receipt: stored.receipt,
+        after: Reading::decode(&reading).ok().map(|reading| After { reading, added, removed }),
     }
 }
 

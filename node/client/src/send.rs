@@ -266,7 +266,9 @@ impl Client {
         let changes =
             matches!(request, Request::Write(_) | Request::StrongWrite(_) | Request::Transact(_));
         let has_home = bucket.definition().kind == Kind::Strong && changes;
-        if !has_home {
+        // increments that one node coordinates return different sums
+        let returns = matches!(request, Request::Write(write) if write.returning);
+        if !has_home && !returns {
             self.in_flight.draw(&mut first, &mut rand::rng());
         }
         self.in_flight.draw(&mut rest, &mut rand::rng());

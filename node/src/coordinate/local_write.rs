@@ -4,11 +4,11 @@
 //! read the copy in between. The own copy is the record of an owner, or the hint of a fallback that coordinates.
 
 use atoll_antientropy::{
-    CausalPart, Context, DotNote, Event, Refused, SESSIONS_FREE, Stamp, State,
+    CausalPart, Context, DotNote, Event, Reading, Refused, SESSIONS_FREE, Stamp, State,
 };
 use atoll_ring::{NodeId, Quorum};
 use atoll_wire::{
-    Ack, ErrorCode, Failure,
+    Ack, ErrorCode, Failure, Returned,
     limits::{SIBLINGS_MAX, STATE_BYTES_MAX},
 };
 
@@ -49,6 +49,7 @@ pub(super) struct Turn {
     /// What goes to the other owners: the change, or all that is known here.
     pub(super) delta: State,
     pub(super) on_disk: Ticket,
+    pub(super) returned: Returned,
 }
 
 /// How large the own copy was before the change. A key that is over a limit already may become smaller, or stay as it is.
@@ -138,12 +139,15 @@ impl Planned<'_> {
             self.next_event(note.as_ref().and_then(Note::dot), &state, prior.seen.as_ref())?;
         // a change that is refused from here on leaves its counter unused: nothing carries it
         let delta = self.delta(&state, prior.seen.as_ref(), event)?;
+        let read_at_ms = self.change.request.returning.then(|| self.node.clock().wall_ms());
+        let shown = read_at_ms.map(|now_ms| (state.read(now_ms), now_ms));
         state.join(delta.clone());
+        let returned = shown.map(|(before, now_ms)| returned(&before, &state.read(now_ms)));
         self.check_limits(&before, &state)?;
         let on_disk = self.queue(&note, summary, &state)?;
         // a reader that is shown the change at an owner is to be shown there, too, what its writer's session had seen before
         let delta = if delta.context().covers(&prior.after) { delta } else { state };
-        Ok(Turn { event, delta, on_disk })
+        Ok(Turn { event, delta, on_disk, returned: returned.unwrap_or_default() })
     }
 
     /// Whether the change may still be made here: much may have happened while we waited for counters.
@@ -261,6 +265,16 @@ impl Planned<'_> {
                 kept.ok_or_else(|| replica::hints_full(node, owner))
             }
         }
+    }
+}
+
+/// What a write returns to a client that asked for the reading after it.
+fn returned(before: &Reading, after: &Reading) -> Returned {
+    let count = |elements| u32::try_from(elements).expect("a state is below 4 GiB");
+    Returned {
+        added: count(after.elements_not_in(before)),
+        removed: count(before.elements_not_in(after)),
+        reading: after.encode().into(),
     }
 }
 

@@ -13,7 +13,9 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use atoll_antientropy::{Context, Event, State};
 use atoll_ring::{NodeId, Outcome as Verdict, Quorum, Vote};
 use atoll_transport::Boxed;
-use atoll_wire::{Ack, Deed, Effect, ErrorCode, Failure, Outcome, Receipt, Replicate, Stored};
+use atoll_wire::{
+    Ack, Deed, Effect, ErrorCode, Failure, Outcome, Receipt, Replicate, Returned, Stored,
+};
 use bytes::Bytes;
 use futures_util::{
     FutureExt as _,
@@ -50,6 +52,7 @@ pub(super) struct Replication {
     context: Context,
     session: Option<Context>,
     event: Event,
+    returned: Returned,
     /// A quarter of the time: whoever was asked so long ago and is silent is given up.
     patience: Duration,
     silence_ends: Instant,
@@ -104,7 +107,7 @@ impl Replication {
         fallbacks: Fallbacks,
     ) -> Box<Self> {
         let Planned { node, due, place, quorum, seat, context, session, .. } = write;
-        let Turn { event, delta, on_disk } = turn;
+        let Turn { event, delta, on_disk, returned } = turn;
         let now = node.clock().now();
         let patience = due.deadline.saturating_duration_since(now) / SILENCE_SHARE;
         let asked = match seat {
@@ -120,6 +123,7 @@ impl Replication {
             context,
             session,
             event,
+            returned,
             patience,
             silence_ends: now + patience,
             was_patient: false,
@@ -320,7 +324,8 @@ impl Replication {
         let answer = match verdict {
             Verdict::Won => {
                 let dot = (event.actor.node, event.actor.incarnation, event.counter);
-                Ok(Stored { context, session: session.unwrap_or_default(), dot, receipt })
+                let returned = std::mem::take(&mut self.returned);
+                Ok(Stored { context, session: session.unwrap_or_default(), dot, receipt, returned })
             }
             Verdict::Lost if self.left_behind => Err(self.not_met(ErrorCode::StaleView, receipt)),
             Verdict::Lost => Err(self.not_met(ErrorCode::WriteQuorumNotMet, receipt)),

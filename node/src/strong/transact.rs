@@ -220,6 +220,7 @@ impl Transaction {
             user: 0,
             condition: part.condition,
             tried: false,
+            returning: false,
             operation: part.operation,
         };
         let request = StrongWrite { token: part.token, phase, since: self.since, write };

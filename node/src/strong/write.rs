@@ -332,6 +332,7 @@ fn answer(node: &Node, wish: &Wish, decided: Decided, tried: bool) -> Result<Rep
                 context,
                 dot: (agreed.ballot.node.0, 0, revision),
                 receipt: with(receipt, agreed),
+                returned: Default::default(),
             }))
         }
         Some(Ok(Came::NotMet { revision })) => {

@@ -33,6 +33,7 @@ pub struct Said {
     pub ttl_ms: Option<u64>,
     /// The number of an operation that is repeated.
     pub operation: Option<u128>,
+    pub returning: bool,
 }
 
 impl Said {
@@ -133,6 +134,7 @@ impl Bucket {
             context: said.context.clone(),
             session: said.session.clone(),
             ttl_ms: said.ttl_ms,
+            returning: said.returning,
             ..Write::new(key, with.quorum(), operation)
         };
         let number = said.operation.unwrap_or_else(|| self.client.next_operation());

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use atoll_antientropy::{ELEMENTS_MAX, Field, FieldChange, Kind, Operation};
+use atoll_antientropy::{ELEMENTS_MAX, Field, FieldChange, Kind, Operation, Reading};
 use atoll_node::{
     HintLimits,
     storage::{Space, Store as _},
@@ -546,5 +546,31 @@ async fn what_a_value_does_not_allow_is_refused() {
         for owner in owners {
             assert_eq!(bucket.state(&cluster, owner, &key), before, "{kind}: {code:?}");
         }
+    }
+}
+
+/// A write that asks for it returns what a read shows afterwards, also if a node that is no owner hands it over.
+#[tokio::test(start_paused = true)]
+async fn a_write_returns_the_reading_after_it() {
+    let cluster = Cluster::start(5).await;
+    let said = Said { returning: true, ..Said::default() };
+    for kind in Kind::MERGED {
+        let bucket = Bucket::create(&cluster, kind).await;
+        let via = cluster.up().into_iter().find(|node| !bucket.owners(KEY).contains(node));
+        let via = via.expect("two of five own no copy");
+        let (operations, _) = story(kind);
+        let mut counts = Vec::new();
+        for operation in &operations {
+            let stored = bucket.change(via, KEY, operation, &said, &w(3)).await;
+            let returned = stored.expect("all are up").returned;
+            let reading = Reading::decode(&returned.reading).expect("a reading");
+            assert_eq!(Shown::of(&reading), bucket.shown(via, KEY).await, "{kind}");
+            counts.push((returned.added, returned.removed));
+        }
+        if kind == Kind::Set {
+            assert_eq!(counts, [(2, 0), (1, 0), (0, 1)]);
+        }
+        let unasked = bucket.apply(via, KEY, &operations[0]).await;
+        assert!(unasked.returned.reading.is_empty(), "{kind}");
     }
 }

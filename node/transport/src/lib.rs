@@ -91,6 +91,7 @@ pub trait Handler: Send + Sync {
 }
 
 /// An answer that is ready is sent without a task of its own.
+#[expect(clippy::large_enum_variant, reason = "a box would be an allocation for each ready answer")]
 pub enum Answer {
     /// Ready.
     Now(Reply),

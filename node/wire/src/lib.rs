@@ -56,7 +56,7 @@ pub use messages::{Kind, Request};
 pub use reply::{
     Agreement, BucketChanged, Buckets, Differing, DotParts, Doubt, Fetched, Found, NodeStatus,
     Outcome, PeerStatus, Pong, Promise, Recalled, Receipt, RepairStarted, ReplicaReport,
-    Replicated, Reply, Stored, Unmatched, ViewReply, Welcome,
+    Replicated, Reply, Returned, Stored, Unmatched, ViewReply, Welcome,
 };
 pub use request::{
     Ack, BucketChange, BucketsQuery, Change, Commit, Compare, CompareRoots, Dump, Entries,

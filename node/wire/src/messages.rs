@@ -32,7 +32,7 @@ macro_rules! messages {
         $(#[$about:meta])*
         $kind:ident = $number:literal, $from:ident:
         $asked:ident $({ $($tail:ident).+ <= $cap:ident })?
-        => $reply:ident $({ $reply_tail:ident <= $reply_cap:ident })?;
+        => $reply:ident $({ $($reply_tail:ident).+ <= $reply_cap:ident })?;
     )*) => {
         /// What a frame is about. Requests and their replies share the kind.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -120,7 +120,7 @@ macro_rules! messages {
                         #[allow(unused_mut, reason = "without a tail nothing is put in")]
                         let mut reply = Reply::$reply(body);
                         $(if let Reply::$reply(body) = &mut reply {
-                            body.$reply_tail = self.tail.clone();
+                            body $(.$reply_tail)+ = self.tail.clone();
                         })?
                         Ok((epoch, reply))
                     })*
@@ -160,7 +160,7 @@ macro_rules! messages {
                     encode(kind, FLAG_REPLY | FLAG_FAILED, id, &(epoch, body), &NOTHING)
                 }
                 $((Kind::$kind, Reply::$reply(body)) => {
-                    let tail = messages!(@tail $(&body.$reply_tail)?);
+                    let tail = messages!(@tail $(&body $(.$reply_tail)+)?);
                     encode(kind, FLAG_REPLY, id, &(epoch, body), tail)
                 })*
                 (_, _) => Err(FrameError::Direction),
@@ -203,7 +203,7 @@ messages! {
     /// Give me your rows as they are now.
     Backup = 13, OPERATORS: Backup => BackedUp { rows <= DUMP_TAIL_BYTES_MAX };
     /// Change a key. Nodes hand it over to an owner.
-    Write = 16, ANYBODY: Write { operation <= OPERATION_TAIL_BYTES_MAX } => Written;
+    Write = 16, ANYBODY: Write { operation <= OPERATION_TAIL_BYTES_MAX } => Written { returned.reading <= STATE_TAIL_BYTES_MAX };
     /// Read what there is.
     Get = 17, ANYBODY: Get => Found { reading <= STATE_TAIL_BYTES_MAX };
     /// Several of these, each about a key of its own.

@@ -259,6 +259,21 @@ pub struct Stored {
     pub dot: DotParts,
     /// Who answered.
     pub receipt: Receipt,
+    /// Empty unless [`Write::returning`](crate::Write::returning) asked for it. Also empty for a strong key, inside a
+    /// [`Many`](crate::Many), and from a coordinator of an earlier version.
+    pub returned: Returned,
+}
+
+/// The coordinator's copy of a key right after a change. It lacks concurrent changes that have not arrived there yet.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Returned {
+    /// Elements of sets and names in maps that the change added.
+    pub added: u32,
+    /// Those that it removed.
+    pub removed: u32,
+    /// Tail: the canonical bytes of a reading; empty = nothing is returned.
+    #[serde(skip)]
+    pub reading: Bytes,
 }
 
 /// What a read found. Nothing to be shown and an empty context: never written; nothing and a context: deleted, or over.

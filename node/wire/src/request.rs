@@ -172,6 +172,8 @@ pub struct Write {
     pub condition: Condition,
     /// The same was asked for before, by whoever, and may have been done. Of strong buckets only.
     pub tried: bool,
+    /// The answer shall have the reading after the change, like `RETURNING` in SQL: see [`Stored::returned`](crate::Stored::returned).
+    pub returning: bool,
     /// Tail: the canonical bytes of an operation; `antientropy` says how.
     #[serde(skip)]
     pub operation: Bytes,
@@ -193,6 +195,7 @@ impl Write {
             user: 0,
             condition: Condition::None,
             tried: false,
+            returning: false,
             operation: operation.encode().into(),
         }
     }

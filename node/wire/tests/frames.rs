@@ -12,8 +12,8 @@ use atoll_wire::{
     Many, ManyReply, Measured, MovesQuery, MovesReport, NodeLegs, NodeStatus, Outcome,
     PartitionRepair, PeerStatus, Ping, Pong, Propose, Proposed, Raft, RaftReply, Recall, Recalled,
     Receipt, Repair, RepairQuery, RepairReport, RepairRun, RepairStarted, Replica, ReplicaReport,
-    Replicate, Replicated, Reply, Request, Role, Roots, Scan, Scanned, StatusQuery, Step, Stored,
-    StrongWrite, Times, Trace, Transact, Unmatched, ViewQuery, ViewReply, Welcome, Write,
+    Replicate, Replicated, Reply, Request, Returned, Role, Roots, Scan, Scanned, StatusQuery, Step,
+    Stored, StrongWrite, Times, Trace, Transact, Unmatched, ViewQuery, ViewReply, Welcome, Write,
     bucket::{Alteration, Creation, Properties, Property},
     faults::{ClockFault, DiskFault, LinkFault, SeededRng, When},
     frame::{FIXED_BYTES, encode_reply, encode_request, peek_length},
@@ -365,6 +365,7 @@ fn plain_write() -> Write {
         user: 0,
         condition: Condition::None,
         tried: false,
+        returning: false,
         operation: Bytes::new(),
     }
 }
@@ -381,7 +382,9 @@ fn tail_cap(kind: Kind, flags: u16) -> usize {
         (Kind::Transact, FLAG_REPLY) => MANY_TAIL_BYTES_MAX,
         (Kind::Many | Kind::Batch, 0 | FLAG_REPLY) => MANY_TAIL_BYTES_MAX,
         (Kind::List | Kind::Scan, FLAG_REPLY) => KEYS_TAIL_BYTES_MAX,
-        (Kind::Replicate, 0) | (Kind::Get | Kind::Fetch, FLAG_REPLY) => STATE_TAIL_BYTES_MAX,
+        (Kind::Replicate, 0) | (Kind::Write | Kind::Get | Kind::Fetch, FLAG_REPLY) => {
+            STATE_TAIL_BYTES_MAX
+        }
         (Kind::View | Kind::RepairStatus | Kind::Moves, FLAG_REPLY) => VIEW_TAIL_BYTES_MAX,
         (Kind::Propose, 0) | (Kind::Raft, 0 | FLAG_REPLY) => VIEW_TAIL_BYTES_MAX,
         (Kind::Dump | Kind::Copy | Kind::Backup, FLAG_REPLY) => DUMP_TAIL_BYTES_MAX,
@@ -430,6 +433,13 @@ fn write_with_tail(
             request(Request::Replicate(Replicate { key, ack, hint_for, state }))
         }
         (Kind::View, FLAG_REPLY) => reply(Reply::View(ViewReply { view: tail })),
+        (Kind::Write, FLAG_REPLY) => reply(Reply::Written(Stored {
+            context: Bytes::new(),
+            session: Bytes::new(),
+            dot: (1, 0, 1),
+            receipt: empty_receipt(),
+            returned: Returned { reading: tail, ..Returned::default() },
+        })),
         (Kind::Get, FLAG_REPLY) => reply(Reply::Found(Found {
             context: Bytes::new(),
             receipt: empty_receipt(),
@@ -622,6 +632,7 @@ fn request() -> impl Strategy<Value = Request> {
                             _ => Condition::Value([hops; 32]),
                         },
                         tried: user % 2 == 1,
+                        returning: user % 3 == 1,
                         operation,
                     })
                 }
@@ -900,8 +911,12 @@ fn explained() -> BoxedStrategy<Explained> {
 }
 
 fn stored() -> impl Strategy<Value = Stored> {
-    (bytes(), bytes(), any::<(u32, u32, u64)>(), receipt())
-        .prop_map(|(context, session, dot, receipt)| Stored { context, session, dot, receipt })
+    (bytes(), bytes(), any::<(u32, u32, u64)>(), receipt(), any::<(u32, u32)>()).prop_map(
+        |(context, session, dot, receipt, (added, removed))| {
+            let returned = Returned { added, removed, reading: Bytes::new() };
+            Stored { context, session, dot, receipt, returned }
+        },
+    )
 }
 
 fn found() -> impl Strategy<Value = Found> {

@@ -24,9 +24,9 @@ use atoll_wire::{
     ManyReply, Measured, MoveReport, MovesQuery, MovesReport, NodeLegs, NodeStatus, One, Outcome,
     Part, PartitionRepair, PeerStatus, Ping, Pong, Propose, Proposed, Raft, RaftReply, Recall,
     Recalled, Receipt, Repair, RepairQuery, RepairReport, RepairRun, RepairStarted, Replica,
-    ReplicaReport, Replicate, Replicated, Reply, Request, Role, Roots, Scan, Scanned, ScannedRow,
-    StatusQuery, Step, Stored, StrongWrite, Times, Trace, Transact, Unmatched, ViewQuery,
-    ViewReply, Welcome, Write,
+    ReplicaReport, Replicate, Replicated, Reply, Request, Returned, Role, Roots, Scan, Scanned,
+    ScannedRow, StatusQuery, Step, Stored, StrongWrite, Times, Trace, Transact, Unmatched,
+    ViewQuery, ViewReply, Welcome, Write,
     bucket::{Creation, Properties},
     faults::{ClockFault, DiskFault, LinkFault, SeededRng, When},
     frame::{encode_reply, encode_request},
@@ -231,6 +231,7 @@ fn requests() -> Vec<Request> {
             user: 0x5152_5354_5556_5758,
             condition: Condition::Value([0x61; 32]),
             tried: true,
+            returning: true,
             operation: Bytes::from_static(b"an operation, as it is"),
         }),
         Request::List(List {
@@ -334,6 +335,7 @@ fn replies() -> Vec<(Kind, Reply)> {
         session: Bytes::from_static(b"all that the session has seen"),
         dot: (3, 1, 70_000),
         receipt: receipt(),
+        returned: Returned { added: 5, removed: 6, reading: Bytes::new() },
     };
     vec![
         (

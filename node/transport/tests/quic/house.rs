@@ -295,7 +295,13 @@ fn length_in(key: &[u8]) -> usize {
 /// A put is answered with what arrived, hashed.
 fn stored(value: &[u8]) -> Stored {
     let context = Bytes::copy_from_slice(blake3::hash(value).as_bytes());
-    Stored { context, session: Bytes::new(), dot: (1, 0, 1), receipt: receipt() }
+    Stored {
+        context,
+        session: Bytes::new(),
+        dot: (1, 0, 1),
+        receipt: receipt(),
+        returned: Default::default(),
+    }
 }
 
 fn receipt() -> Receipt {
