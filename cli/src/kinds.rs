@@ -214,7 +214,8 @@ async fn change(
     cluster: Option<&str>,
     format: Format,
 ) -> Result<()> {
-    let caller = SessionClient::connect(choices, cluster).await?;
+    let mut caller = SessionClient::connect(choices, cluster).await?;
+    caller.options.returning = true;
     let changed: Result<WriteReply> = caller.change(key, &operation, None).await;
     caller.close().await;
     put::show("atoll.change/v1", deed, key, &changed?, &caller.telling(format))

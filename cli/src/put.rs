@@ -2,7 +2,7 @@
 
 use std::io::Read as _;
 
-use atoll_client::{ContextToken, Operation, Options, Seen, Ttl, WriteReply};
+use atoll_client::{After, ContextToken, Operation, Options, Reading, Seen, Ttl, WriteReply};
 use atoll_documents::{
     choices::{context_text, parse_context, parse_ttl},
     key,
@@ -134,10 +134,19 @@ pub fn show(
         }
         None => {
             let (dot, context) = (&written.dot, context_text(&written.context));
-            (format!("{deed} `{key}` as {dot}"), format!("{dot}\t{context}"))
+            let after = written.after.as_ref().map(summary).unwrap_or_default();
+            (format!("{deed} `{key}` as {dot}{after}"), format!("{dot}\t{context}"))
         }
     };
     output::answer(telling.format, &key::written(schema, key, written), plain, &done);
     receipt::print(Asked::Write, &written.receipt, telling);
     stdio::answered(done)
+}
+
+/// What a change has left, as the end of a line. Sets and maps may be long, so they are only counted.
+fn summary(After { reading, added, removed }: &After) -> String {
+    match reading {
+        Reading::Set(_) | Reading::Map(_) => format!(": {added} added, {removed} removed"),
+        other => format!(": now {}", crate::reading::in_a_line(other)),
+    }
 }

@@ -113,6 +113,14 @@ fn operations_count_once() {
     }
     assert_eq!(read("counter")["value"], 17);
 
+    let prefer = [("Prefer", "wait=1, return=representation")];
+    let returned = post("set", &prefer, json!({"add": ["sea"]})).is(200);
+    assert_eq!(returned.header("preference-applied"), "return=representation");
+    assert_eq!(returned.json()["after"]["added"], 1);
+    assert_eq!(returned.json()["after"]["elements"][0]["text"], "sea");
+    let counted = testnet.ok(&["counter", "incr", "b", "4", "--bucket", "counter", "-o", "table"]);
+    assert!(counted.ends_with(": now 4\n"), "{counted}");
+
     post("set", &[], json!({"add": ["sea", "sun"]})).is(200);
     post("set", &[], json!({"remove": ["sea"]})).is(200);
     assert!(read("set").to_string().contains("sun") && !read("set").to_string().contains("sea"));

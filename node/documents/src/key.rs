@@ -34,6 +34,10 @@ pub fn read_with(
 pub fn written(schema: &'static str, key: &Name, written: &WriteReply) -> impl Serialize + use<> {
     let agreed = written.receipt.agreed.as_ref();
     let is_merged = agreed.is_none();
+    let after = written.after.as_ref().map(|after| {
+        let found = reading::document(&after.reading);
+        object! { kind: after.reading.kind().word(), ..found, added: after.added, removed: after.removed }
+    });
     object! {
         schema,
         key: key.clone(),
@@ -42,6 +46,7 @@ pub fn written(schema: &'static str, key: &Name, written: &WriteReply) -> impl S
         ?sum: agreed.and_then(|agreed| agreed.sum),
         ?dot: is_merged.then(|| written.dot.to_string()),
         ?context: is_merged.then(|| context_text(&written.context)),
+        ?after: after,
         receipt: receipt::of_write(&written.receipt),
     }
 }

@@ -26,7 +26,7 @@ use crate::{
     conditions::{self, Tag},
     operation,
     problem::{Asked, Problem},
-    request::{CONTEXT, Request, SESSION, Said},
+    request::{CONTEXT, REPRESENTATION, Request, SESSION, Said},
 };
 
 const PROMISE: HeaderName = HeaderName::from_static("atoll-promise");
@@ -235,6 +235,9 @@ async fn write(
     let mut response = document(&key::written(schema, &request.key(), &written));
     let headers = response.headers_mut();
     about(headers, &written.receipt);
+    if written.after.is_some() {
+        headers.insert("preference-applied", HeaderValue::from_static(REPRESENTATION));
+    }
     match &written.receipt.agreed {
         Some(agreed) => {
             headers.insert(header::ETAG, Tag::of_revision(agreed.revision).strong());
@@ -252,6 +255,7 @@ async fn write(
 /// The choices for a change, with what must be so for it.
 fn changing(request: &Request) -> Result<Options, Problem> {
     let mut options = request.options()?;
+    options.returning = request.prefers_representation();
     let only_if = conditions::of_a_change(&request.headers, request.bucket().kind, &options)?;
     if only_if != Condition::None {
         options.only_if = only_if;

@@ -43,6 +43,8 @@ pub(crate) const CONTEXT: HeaderName = HeaderName::from_static("atoll-context");
 pub(crate) const SESSION: HeaderName = HeaderName::from_static("atoll-session");
 pub(crate) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
+pub(crate) const REPRESENTATION: &str = "return=representation";
+
 /// A request.
 pub(crate) struct Request {
     pub(crate) door: Arc<Door>,
@@ -141,6 +143,13 @@ impl Request {
     /// Whether the answer shall be a document, whatever the value is.
     pub(crate) fn wants_json(&self) -> bool {
         self.accepts("application/json")
+    }
+
+    /// Whether a change shall answer with the value after it. Other preferences are ignored (RFC 7240, section 2).
+    pub(crate) fn prefers_representation(&self) -> bool {
+        let all = self.headers.get_all("prefer").iter().filter_map(|value| value.to_str().ok());
+        let mut preferences = all.flat_map(|all| all.split([',', ';']));
+        preferences.any(|one| one.replace([' ', '"'], "").eq_ignore_ascii_case(REPRESENTATION))
     }
 
     /// Whether a media type is named among those that are wanted.

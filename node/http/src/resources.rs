@@ -104,6 +104,11 @@ const IDEMPOTENCY: Header = Header {
     like: r#"^"?(0*[1-9a-fA-F][0-9a-fA-F]{0,15}|[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12})"?$"#,
     says: "The number of the operation, a UUID or up to 32 hex digits. A repetition with the same one counts once.",
 };
+const PREFER: Header = Header {
+    name: "Prefer",
+    like: "^.*$",
+    says: "`return=representation`: the answer has the value after the change in `after`, as its coordinator holds it. Not in strong buckets.",
+};
 const IF_MATCH: Header = Header {
     name: "If-Match",
     like: r#"^"[0-9]{1,19}"$"#,
@@ -120,7 +125,7 @@ const UNLESS_SEEN: Header = Header {
     says: "The `ETag` of what is known: if it is still so, 304.",
 };
 
-const WRITE_HEADERS: &[Header] = &[CONTEXT, SESSION, IDEMPOTENCY, IF_MATCH, IF_NONE_MATCH];
+const WRITE_HEADERS: &[Header] = &[CONTEXT, SESSION, IDEMPOTENCY, PREFER, IF_MATCH, IF_NONE_MATCH];
 const KEY: &[&str] = &["key64"];
 const CONDITIONS: &[&str] = &["token", "if-value", "if-at-least"];
 
