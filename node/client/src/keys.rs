@@ -1,6 +1,7 @@
 //! Listing the keys of a bucket, a page at a time.
 
-use atoll_wire::{List, Reply, Request, limits::LIST_KEYS_MAX};
+use atoll_ring::Token;
+use atoll_wire::{List, PageToken, Reply, Request, limits::LIST_KEYS_MAX};
 use bytes::Bytes;
 
 use crate::{Client, Options, RequestError, request::nonsense};
@@ -20,7 +21,37 @@ pub struct KeysPage {
     pub partitions: u32,
 }
 
+/// A cursor is a token of the ring without its lowest bits, so that a double holds it exactly.
+const CURSOR_SHIFT: u32 = 12;
+
+/// The fewest keys asked for from a cursor. A page must get past all keys that share its cursor.
+const CURSOR_KEYS_MIN: usize = 16;
+
 impl Client {
+    /// Like [`Client::keys`], for callers that can keep only a number between pages. Returns about `limit` keys and the next
+    /// cursor, which is below 2^52. A listing begins and ends with 0, and has no key twice.
+    ///
+    /// # Errors
+    /// See [`RequestError`].
+    pub async fn keys_from(
+        &self,
+        cursor: u64,
+        limit: usize,
+        options: &Options,
+    ) -> Result<(Vec<Bytes>, u64), RequestError> {
+        let bucket = self.bucket(options).await?.id;
+        let token = Token(cursor.saturating_mul(1 << CURSOR_SHIFT));
+        let from = PageToken::at(self.view().partition(token).0, token.0).encode(bucket, b"");
+        let mut page = self.keys(b"", Some(&from), limit.max(CURSOR_KEYS_MIN), options).await?;
+        let Some(next) = page.next else { return Ok((page.keys, 0)) };
+        let next = PageToken::decode(&next, bucket, b"").map_err(|error| {
+            RequestError::Nonsense { node: "the coordinator".into(), reason: error.to_string() }
+        })?;
+        let next = next.token(page.partitions) >> CURSOR_SHIFT;
+        page.keys.retain(|key| Token::of(&bucket.0, key).0 >> CURSOR_SHIFT < next);
+        Ok((page.keys, next))
+    }
+
     /// The next page of the keys that begin with `prefix`, at most [`LIST_KEYS_MAX`] of them; maybe none, because the work for
     /// one page is bounded. `page` is where the page before ended.
     ///

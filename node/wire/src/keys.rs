@@ -177,6 +177,20 @@ impl PageToken {
         PageToken { partition: 0, after: Bytes::new() }
     }
 
+    /// Before the first key at this token of the ring. A row begins with its partition and its token, big endian.
+    pub fn at(partition: u16, token: u64) -> Self {
+        let after = [&partition.to_be_bytes()[..], &token.to_be_bytes()].concat();
+        PageToken { partition, after: after.into() }
+    }
+
+    /// The token up to which a ring of so many partitions is listed. Keys at that very token may still follow.
+    pub fn token(&self, partitions: u32) -> u64 {
+        match self.after.get(2..).and_then(<[u8]>::first_chunk) {
+            Some(token) => u64::from_be_bytes(*token),
+            None => ((u128::from(self.partition) << 64) / u128::from(partitions.max(1))) as u64,
+        }
+    }
+
     /// As it travels.
     pub fn encode(&self, bucket: BucketId, prefix: &[u8]) -> Bytes {
         let mut out = vec![FORMAT];
