@@ -8,10 +8,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use atoll_http::{
-    Door,
-    tokens::{self, Grant, TokenFile, TokensError},
-};
+use atoll_door::tokens::{self, Grant, TokenFile, TokensError};
+use atoll_http::Door;
 use atoll_transport::Https;
 use atoll_wire::{BucketPattern, Right};
 use clap::{

@@ -1,10 +1,51 @@
-//! Choices for a request as text: contexts, numbers of operations, times to live. The same in an argument and in a URL.
+//! Choices for a request as text: quorums, contexts, numbers of operations, times to live. The same in an argument and in a URL.
 
 use std::time::Duration;
 
-use atoll_client::{ContextToken, Ttl};
+use atoll_client::{ContextToken, Level, NodeId, Options, QuorumRequest, Ttl};
 use bytes::Bytes;
 use data_encoding::BASE64URL_NOPAD;
+
+/// The names of the choices that say who answers a read or a write.
+pub const QUORUM: &[&str] = &["n", "r", "w", "pr", "pw", "dw", "strict", "timeout", "via"];
+
+/// Sets one of [`QUORUM`] from its text.
+pub fn choose(options: &mut Options, name: &str, text: &str) -> Result<(), String> {
+    let level = || text.parse::<Level>().map(Some).map_err(|error| error.to_string());
+    let QuorumRequest { n, r, w, pr, pw, dw, sloppy } = &mut options.quorum;
+    match name {
+        "n" => *n = Some(text.parse().map_err(|_| format!("`{text}` is no number of owners"))?),
+        "r" => *r = level()?,
+        "w" => *w = level()?,
+        "pr" => *pr = level()?,
+        "pw" => *pw = level()?,
+        "dw" => *dw = level()?,
+        "strict" => *sloppy = Some(!parse_flag(text)?),
+        "timeout" => options.timeout = Some(timeout(text)?),
+        "via" => options.via = Some(text.parse::<NodeId>().map_err(|error| error.to_string())?),
+        _ => return Err(format!("no such choice; there are {}", QUORUM.join(", "))),
+    }
+    Ok(())
+}
+
+/// `true` or `false`; a flag without a text is true.
+pub fn parse_flag(text: &str) -> Result<bool, String> {
+    match text {
+        "" | "true" => Ok(true),
+        "false" => Ok(false),
+        _ => Err("true or false".into()),
+    }
+}
+
+fn timeout(text: &str) -> Result<Duration, String> {
+    match humantime::parse_duration(text) {
+        Ok(time) if time.is_zero() || time > Duration::from_secs(60) => {
+            Err("above 0 and at most 60s".into())
+        }
+        Ok(time) => Ok(time),
+        Err(_) => Err("a duration, such as 200ms or 2s".into()),
+    }
+}
 
 /// A context as text.
 pub fn parse_context(text: &str) -> Result<ContextToken, String> {

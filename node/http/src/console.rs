@@ -13,6 +13,7 @@ pub(crate) mod live;
 use std::sync::Arc;
 
 use atoll_documents::{compact, object};
+use atoll_door::tokens::SESSION_LASTS;
 use atoll_ring::NodeId;
 use atoll_wire::Right;
 use axum::{
@@ -30,7 +31,6 @@ use crate::{
     problem::Problem,
     query::Query,
     resources::Needs,
-    tokens::SESSION_LASTS,
 };
 
 /// A file: its name, its media type, what is in it.

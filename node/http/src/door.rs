@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use atoll_client::{Client, Profile};
+use atoll_door::tokens::{TokenFile, Tokens, TokensError};
 use atoll_transport::Https;
 use axum::{
     Router,
@@ -25,7 +26,6 @@ use crate::{
     query::Query,
     request::{BODIES_BYTES_MAX, Brought, Request, drain, read_body},
     resources::{Deed, Method, RESOURCES, Resource},
-    tokens::{TokenFile, Tokens, TokensError},
     transaction,
 };
 

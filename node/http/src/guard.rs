@@ -6,15 +6,12 @@
 
 use std::{net::IpAddr, sync::Arc};
 
+use atoll_door::tokens::{Grant, Tokens};
 use atoll_transport::Https;
 use atoll_wire::Right;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header, uri::Authority};
 
-use crate::{
-    problem::Problem,
-    resources::Needs,
-    tokens::{Grant, Tokens},
-};
+use crate::{problem::Problem, resources::Needs};
 
 /// The names under which the door is asked.
 pub(crate) struct Hosts {
@@ -109,12 +106,10 @@ pub(crate) fn cookie_name(headers: &HeaderMap) -> String {
 
 /// Refuses what a token does not allow.
 fn check(grant: &Grant, right: Right, bucket: &str) -> Result<(), Problem> {
-    // `carts@5f0c21aa` is one of several buckets called `carts`
-    let name = bucket.split('@').next().unwrap_or(bucket);
-    match grant.allows(right, name) {
+    match grant.allows(right, bucket) {
         true => Ok(()),
         false => {
-            let detail = format!("the token `{}` may not {right} `{name}`", grant.name);
+            let detail = format!("the token `{}` may not {right} `{bucket}`", grant.name);
             Err(forbidden("not permitted", detail))
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! It stands beside the nodes and not in them, on top of the client that Rust programs embed. A request comes in at [`serve`](serve()), which bounds what
 //! strangers can take up. The table in `resources.rs` says what can be asked; `door.rs` has the way of a request: who asks (`guard.rs`,
-//! [`tokens`]), with which choices (`query.rs`), and who answers (`keys.rs`, `listing.rs`, `events.rs` and so on). `console.rs` has the pages at `/ui/`. What goes wrong is a
+//! [`atoll_door::tokens`]), with which choices (`query.rs`), and who answers (`keys.rs`, `listing.rs`, `events.rs` and so on). `console.rs` has the pages at `/ui/`. What goes wrong is a
 //! `problem.rs`.
 
 mod cluster;
@@ -25,8 +25,7 @@ mod query;
 mod request;
 mod resources;
 mod serve;
-pub mod tokens;
 mod transaction;
 
 pub use door::Door;
-pub use serve::{CONNECTIONS_MAX, serve};
+pub use serve::serve;

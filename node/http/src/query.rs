@@ -3,11 +3,12 @@
 //! [`CHOICES`] is the list of all there are. Each resource names those that it takes; any other one is refused, because a misspelt `?stric`
 //! would otherwise weaken a request without a word.
 
-use std::time::Duration;
-
 use atoll_client::{Condition, NodeId, Options, Repair};
-use atoll_documents::{choices::parse_ttl, key::parse_page};
-use atoll_ring::{Quorum, QuorumRequest};
+use atoll_documents::{
+    choices::{QUORUM, choose, parse_flag, parse_ttl},
+    key::parse_page,
+};
+use atoll_ring::Quorum;
 use bytes::Bytes;
 use data_encoding::BASE64URL_NOPAD;
 use percent_encoding::percent_decode;
@@ -66,9 +67,6 @@ pub(crate) struct Query {
     /// A node to be asked how it is.
     pub(crate) node: Option<NodeId>,
 }
-
-/// How many owners answer; for whatever reads or writes.
-pub(crate) const QUORUM: &[&str] = &["n", "r", "w", "pr", "pw", "dw", "strict", "timeout", "via"];
 
 pub(crate) const CHOICES: &[Choice] = &[
     choice("n", Form::Number(1, 255), "Owners taking part, 1 to the bucket's copies."),
@@ -160,18 +158,9 @@ impl Query {
             return Ok(());
         }
         let text = std::str::from_utf8(value).map_err(|_| "this is no text".to_owned())?;
-        let QuorumRequest { n, r, w, pr, pw, dw, sloppy } = &mut self.options.quorum;
         match name {
-            "n" => *n = Some(number(text)?),
-            "r" => *r = Some(read(text)?),
-            "w" => *w = Some(read(text)?),
-            "pr" => *pr = Some(read(text)?),
-            "pw" => *pw = Some(read(text)?),
-            "dw" => *dw = Some(read(text)?),
-            "strict" => *sloppy = Some(!flag(text)?),
-            "timeout" => self.options.timeout = Some(timeout(text)?),
-            "via" => self.options.via = Some(read(text)?),
-            "trace" => self.options.trace = flag(text)?,
+            _ if QUORUM.contains(&name) => choose(&mut self.options, name, text)?,
+            "trace" => self.options.trace = parse_flag(text)?,
             "repair" => {
                 let mode = Repair::ALL.into_iter().find(|mode| mode.word() == text);
                 self.options.repair = Some(mode.ok_or("async, blocking or none")?);
@@ -212,24 +201,6 @@ fn read<T: std::str::FromStr<Err: ToString>>(text: &str) -> Result<T, String> {
 
 fn number<T: std::str::FromStr>(text: &str) -> Result<T, String> {
     text.parse().map_err(|_| format!("`{text}` is no whole number of the right size"))
-}
-
-fn flag(text: &str) -> Result<bool, String> {
-    match text {
-        "" | "true" => Ok(true),
-        "false" => Ok(false),
-        _ => Err("true or false".into()),
-    }
-}
-
-fn timeout(text: &str) -> Result<Duration, String> {
-    match humantime::parse_duration(text) {
-        Ok(time) if time.is_zero() || time > Duration::from_secs(60) => {
-            Err("above 0 and at most 60s".into())
-        }
-        Ok(time) => Ok(time),
-        Err(_) => Err("a duration, such as 200ms or 2s".into()),
-    }
 }
 
 #[cfg(test)]

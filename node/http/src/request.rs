@@ -7,6 +7,7 @@ use atoll_documents::{
     choices::{parse_context, parse_operation},
     name::Name,
 };
+use atoll_door::tokens::Grant;
 use atoll_wire::limits::VALUE_BYTES_MAX;
 use axum::{
     body::Body,
@@ -19,9 +20,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{
-    door::Door, guard::text, path::Named, problem::Problem, query::Query, resources, tokens::Grant,
-};
+use crate::{door::Door, guard::text, path::Named, problem::Problem, query::Query, resources};
 
 /// How long a body may take to arrive.
 const BODY_LIMIT: Duration = Duration::from_secs(30);

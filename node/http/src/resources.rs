@@ -1,8 +1,7 @@
 //! The table of all that can be asked: the router, the checks and `/openapi.json` are made of it.
 
+use atoll_documents::choices::QUORUM;
 use atoll_wire::Right;
-
-use crate::query::QUORUM;
 
 /// One method of one path.
 pub(crate) struct Resource {

@@ -1,4 +1,4 @@
-//! TLS over TCP: for the HTTP door, whose callers are no members of the cluster.
+//! TLS over TCP: for the HTTP and Redis doors, whose callers are no members of the cluster.
 //!
 //! [`Https`] shows a certificate that is not the cluster's: one that browsers and programs trust by their own rules. It asks callers for none. Its
 //! files are read again every [`LOOK_EVERY`], as a node's are (`renewal.rs`), and what they hold is shown from the next handshake on. A pair that is
@@ -61,7 +61,10 @@ impl Https {
     ///
     /// # Errors
     /// The caller speaks no TLS 1.3, does not trust the certificate, or has gone.
-    pub async fn accept<S>(&self, socket: S) -> io::Result<impl AsyncRead + AsyncWrite + Unpin>
+    pub async fn accept<S>(
+        &self,
+        socket: S,
+    ) -> io::Result<impl AsyncRead + AsyncWrite + Unpin + use<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {

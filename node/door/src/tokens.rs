@@ -41,7 +41,7 @@ const BEGINS: &str = "atoll_";
 const LINK_LASTS: Duration = Duration::from_secs(120);
 
 /// How long somebody who came by a link stays.
-pub(crate) const SESSION_LASTS: Duration = Duration::from_secs(12 * 3600);
+pub const SESSION_LASTS: Duration = Duration::from_secs(12 * 3600);
 
 /// Most tokens in a file.
 const TOKENS_MAX: usize = 1000;
@@ -70,6 +70,8 @@ pub struct Grant {
 impl Grant {
     /// Whether it lets its owner do this with a bucket.
     pub fn allows(&self, right: Right, bucket: &str) -> bool {
+        // `carts@5f0c21aa` is one of several buckets called `carts`
+        let bucket = bucket.split('@').next().unwrap_or(bucket);
         self.may >= right && self.buckets.iter().any(|pattern| pattern.covers(bucket))
     }
 
@@ -267,7 +269,7 @@ fn hash_of(token: &str) -> String {
 }
 
 /// The tokens as the door knows them.
-pub(crate) struct Tokens {
+pub struct Tokens {
     file: TokenFile,
     known: Mutex<Known>,
 }
@@ -284,7 +286,7 @@ impl Tokens {
     ///
     /// # Errors
     /// See [`TokensError`].
-    pub(crate) fn of(file: TokenFile) -> Result<Self, TokensError> {
+    pub fn of(file: TokenFile) -> Result<Self, TokensError> {
         let stamp = stamp(file.path());
         let grants = by_hash(file.load()?);
         let known = Mutex::new(Known { looked: Instant::now(), stamp, grants });
@@ -292,7 +294,7 @@ impl Tokens {
     }
 
     /// What a token stands for now; none if nothing.
-    pub(crate) fn find(&self, token: &str) -> Option<Arc<Grant>> {
+    pub fn find(&self, token: &str) -> Option<Arc<Grant>> {
         let mut known = self.known.lock().expect("no panic holds it");
         if known.looked.elapsed() >= LOOK_EVERY {
             known.look(&self.file);
@@ -303,7 +305,7 @@ impl Tokens {
     }
 
     /// A token for a link to the console; none if the link is good no more.
-    pub(crate) fn enter(&self, link: &str) -> Option<String> {
+    pub fn enter(&self, link: &str) -> Option<String> {
         let token = self.file.exchange(link).unwrap_or_else(|error| {
             tracing::warn!(%error, "nobody is let in until the tokens can be written");
             None
