@@ -1,34 +1,38 @@
-//! `atoll serve`: the HTTP door, and the tokens of those who may come in.
+//! `atoll serve`: the HTTP door, the Redis door, and the tokens of those who may come in.
 
 use std::{
     io,
-    net::SocketAddr,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     path::PathBuf,
     sync::Arc,
     time::{Duration, SystemTime},
 };
 
-use atoll_door::tokens::{self, Grant, TokenFile, TokensError};
-use atoll_http::Door;
+use atoll_door::tokens::{self, Grant, TokenFile, Tokens, TokensError};
 use atoll_transport::Https;
 use atoll_wire::{BucketPattern, Right};
 use clap::{
     Args as ClapArgs, Subcommand, builder::PossibleValuesParser, builder::TypedValueParser,
 };
+use futures_util::{FutureExt as _, future::join_all};
 use tokio::net::TcpListener;
 
 use crate::{
     exit::{Exit, Failed, Result},
+    failure::unanswered,
     node,
     output::{self, Format, cells, object},
     request::{connect_as, profile},
     testnet::Interrupt,
 };
 
-/// Serve the cluster over HTTP, for every language.
+const HTTP_DEFAULT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7480);
+
+/// Serve the cluster over HTTP, or to Redis clients.
 ///
 /// Keys, buckets and the state of the cluster as resources with JSON and raw bytes, metrics for Prometheus, and a description for generators of
-/// clients at /openapi.json. Whoever asks needs a token. Ctrl-C and SIGTERM end it when the requests under way are answered.
+/// clients at /openapi.json. With --redis: strings, counters, sets, hashes and sorted sets for every Redis client (docs/redis.md).
+/// Whoever asks needs a token. Ctrl-C and SIGTERM end it when the requests under way are answered.
 #[derive(ClapArgs)]
 #[command(
     args_conflicts_with_subcommands = true,
@@ -39,6 +43,8 @@ Examples:
   curl -H \"Authorization: Bearer $(cat token)\" -T photo.jpg http://127.0.0.1:7480/v1/buckets/default/keys/photo
   curl -H \"Authorization: Bearer $(cat token)\" http://127.0.0.1:7480/v1/buckets/default/keys/photo > photo.jpg
   atoll serve --http 0.0.0.0:7480 --cert shop.crt --key shop.key      https://shop.example:7480, for other machines too
+  atoll serve --redis 127.0.0.1:6379           the Redis protocol; with --http both
+  REDISCLI_AUTH=$(cat token) redis-cli incr visits
 
 On an address that other machines reach it speaks TLS only. Or let a reverse proxy do that, and name it with --host."
 )]
@@ -46,9 +52,17 @@ pub struct Args {
     #[command(subcommand)]
     command: Option<ServeCommand>,
 
-    /// Where to listen; port 0 takes a free one
-    #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:7480")]
-    http: SocketAddr,
+    /// Where to listen for HTTP; port 0 takes a free one [default: 127.0.0.1:7480, unless --redis is given]
+    #[arg(long, value_name = "IP:PORT")]
+    http: Option<SocketAddr>,
+
+    /// Where to listen for Redis clients, such as 127.0.0.1:6379 [default: nowhere]
+    #[arg(long, value_name = "IP:PORT")]
+    redis: Option<SocketAddr>,
+
+    /// The buckets that are Redis databases 0, 1 and so on, with commas between; `redis` is created if it is missing
+    #[arg(long, value_name = "BUCKETS", value_delimiter = ',', requires = "redis", default_value = atoll_resp::DEFAULT_DATABASE)]
+    databases: Vec<String>,
 
     /// Speak TLS 1.3 with this certificate (PEM, the chain behind it); files that change are read again
     #[arg(long, value_name = "FILE", requires = "key")]
@@ -86,7 +100,7 @@ Examples:
         /// Whose it is, for you
         name: String,
 
-        /// What may be done with the buckets: read, or write, which includes it
+        /// What may be done with the buckets: read, write, or manage, which allows FLUSHDB; each includes those before it
         #[arg(long, value_name = "RIGHT", default_value = "write", value_parser = rights())]
         may: Right,
 
@@ -97,6 +111,10 @@ Examples:
         /// How long it is good [default: until it is revoked]
         #[arg(long = "for", value_name = "DURATION", value_parser = humantime::parse_duration)]
         lasts: Option<Duration>,
+
+        /// The quorum that Redis connections with it begin with, such as 'r 1 w 2 strict' [default: the bucket's]
+        #[arg(long = "use", value_name = "CHOICES")]
+        choices: Option<String>,
 
         #[command(flatten)]
         at: At,
@@ -123,7 +141,7 @@ struct At {
 
 /// What a token can allow, by the words.
 fn rights() -> impl TypedValueParser<Value = Right> {
-    let rights = [Right::Read, Right::Write];
+    let rights = Right::ALL;
     PossibleValuesParser::new(rights.map(Right::word)).map(move |word| {
         let right = rights.into_iter().find(|right| right.word() == word);
         right.expect("the parser lets no other word through")
@@ -139,46 +157,80 @@ pub async fn run(args: Args, cluster: Option<&str>, format: Format) -> Result<()
 }
 
 async fn serve(args: Args, cluster: Option<&str>, format: Format) -> Result<()> {
-    let https = args.cert.zip(args.key).map(|(cert, key)| Https::load(&cert, &key));
-    let https = https.transpose().map_err(Failed::refused)?;
-    if https.is_none() && !args.http.ip().is_loopback() {
-        let what = format!(
-            "{} can be reached from other machines: without TLS, tokens and values could be read on the way",
-            args.http
-        );
-        let hint = "--cert FILE --key FILE; or --http 127.0.0.1:7480, and a reverse proxy with TLS before it: docs/http.md";
-        return Err(Failed::refused(what).hint(hint));
-    }
+    let tls = args.cert.zip(args.key).map(|(cert, key)| Https::load(&cert, &key));
+    let tls = tls.transpose().map_err(Failed::refused)?;
+    let http = args.http.or(args.redis.is_none().then_some(HTTP_DEFAULT));
+    let (http, url) = listen("http", http, tls.is_some()).await?.unzip();
+    let (redis, redis_url) = listen("redis", args.redis, tls.is_some()).await?.unzip();
     node::log();
-    let interrupt = Interrupt::expect()?;
+    let stop = Interrupt::expect()?.comes().shared();
     let profile = profile(cluster)?;
     let tokens = token_file(args.tokens, cluster)?;
     let has_tokens = !tokens.load().map_err(unusable)?.is_empty();
-    let listener = TcpListener::bind(args.http).await.map_err(|error| {
-        let failed = Failed::refused(format!("cannot listen on {}: {error}", args.http));
-        let is_taken = error.kind() == io::ErrorKind::AddrInUse;
-        failed.hint_if(is_taken.then_some("--http 127.0.0.1:0 takes a free port"))
-    })?;
-    let address =
-        listener.local_addr().map_err(|error| Failed::new(Exit::Other, error.to_string()))?;
     let client = Arc::new(connect_as(&profile).await?);
-    let scheme = if https.is_some() { "https" } else { "http" };
-    let door =
-        Door::new(client.clone(), profile, tokens.clone(), args.host, https).map_err(unusable)?;
-    let url = format!("{scheme}://{address}");
-    let document = object! { schema: "atoll.serve/v1", url: &url, tokens: tokens.path() };
-    output::answer(format, &document, &url, format_args!("serving {url}"));
+
+    let mut doors = Vec::new();
+    if let Some(listener) = http {
+        let door =
+            atoll_http::Door::new(client.clone(), profile, tokens.clone(), args.host, tls.clone());
+        doors
+            .push(atoll_http::serve(door.map_err(unusable)?, listener, stop.clone()).boxed_local());
+    }
+    if let Some(listener) = redis {
+        let tokens = Tokens::of(tokens.clone()).map_err(unusable)?;
+        let door = atoll_resp::Door::new(client.clone(), tokens, args.databases).await;
+        doors.push(atoll_resp::serve(door.map_err(unanswered)?, listener, tls, stop).boxed_local());
+    }
+    let urls: Vec<String> = url.iter().chain(&redis_url).cloned().collect();
+    let document =
+        object! { schema: "atoll.serve/v1", ?url: url, ?redis: redis_url, tokens: tokens.path() };
+    output::answer(
+        format,
+        &document,
+        urls.join("\t"),
+        format_args!("serving {}", urls.join(" and ")),
+    );
     if !has_tokens {
         output::warn("nobody has a token yet: atoll serve token create NAME");
     }
-    atoll_http::serve(door, listener, interrupt.comes()).await;
+    join_all(doors).await;
     client.close().await;
     Ok(())
 }
 
+/// The listener and the URL of a door, if it has an address. `scheme` is also the name of its option and of its manual.
+async fn listen(
+    scheme: &str,
+    address: Option<SocketAddr>,
+    has_tls: bool,
+) -> Result<Option<(TcpListener, String)>> {
+    let Some(address) = address else { return Ok(None) };
+    if !has_tls && !address.ip().is_loopback() {
+        let what = format!(
+            "{address} can be reached from other machines: without TLS, tokens and values could be read on the way"
+        );
+        let hint = format!(
+            "--cert FILE --key FILE; or --{scheme} 127.0.0.1:{}, and a reverse proxy with TLS before it: docs/{scheme}.md",
+            address.port()
+        );
+        return Err(Failed::refused(what).hint(hint));
+    }
+    let listener = TcpListener::bind(address).await.map_err(|error| {
+        let failed = Failed::refused(format!("cannot listen on {address}: {error}"));
+        let is_taken = error.kind() == io::ErrorKind::AddrInUse;
+        failed.hint_if(is_taken.then(|| format!("--{scheme} 127.0.0.1:0 takes a free port")))
+    })?;
+    let address =
+        listener.local_addr().map_err(|error| Failed::new(Exit::Other, error.to_string()))?;
+    Ok(Some((listener, format!("{scheme}{}://{address}", if has_tls { "s" } else { "" }))))
+}
+
 fn token(command: TokenCommand, cluster: Option<&str>, format: Format) -> Result<()> {
     match command {
-        TokenCommand::Create { name, may, buckets, lasts, at } => {
+        TokenCommand::Create { name, may, buckets, lasts, choices, at } => {
+            let choices = choices.unwrap_or_default();
+            atoll_resp::parse_choices(&choices)
+                .map_err(|why| Failed::refused(format!("--use: {why}")))?;
             let file = token_file(at.tokens, cluster)?;
             let names = buckets.split(',').map(str::trim).filter(|name| !name.is_empty());
             let buckets: Vec<BucketPattern> =
@@ -187,7 +239,8 @@ fn token(command: TokenCommand, cluster: Option<&str>, format: Format) -> Result
                 let until = SystemTime::now().checked_add(lasts);
                 until.ok_or_else(|| Failed::refused("--for is too long; leave it out for no end"))
             });
-            let token = file.create(&name, may, buckets, until.transpose()?).map_err(unusable)?;
+            let token =
+                file.create(&name, may, buckets, until.transpose()?, &choices).map_err(unusable)?;
             let document = object! { schema: "atoll.serve-token/v1", name, token: &token };
             output::answer(format, &document, &token, &token);
         }
@@ -205,6 +258,7 @@ fn token(command: TokenCommand, cluster: Option<&str>, format: Format) -> Result
                     may: grant.may.word(),
                     buckets: buckets(grant),
                     ?until: until(grant),
+                    ?choices: (!grant.choices.is_empty()).then_some(&grant.choices),
                     is_over: grant.is_over(),
                 }
             });
@@ -212,9 +266,9 @@ fn token(command: TokenCommand, cluster: Option<&str>, format: Format) -> Result
                 object! { schema: "atoll.serve-tokens/v1", tokens: documents.collect::<Vec<_>>() };
             let rows = grants.iter().map(|grant| {
                 let ends = until(grant).unwrap_or_else(|| "-".into());
-                cells![grant.name, grant.may, buckets(grant).join(","), ends]
+                cells![grant.name, grant.may, buckets(grant).join(","), ends, grant.choices]
             });
-            output::table(format, &document, &["NAME", "MAY", "BUCKETS", "UNTIL"], rows, "");
+            output::table(format, &document, &["NAME", "MAY", "BUCKETS", "UNTIL", "USE"], rows, "");
         }
         TokenCommand::Revoke { name, at } => {
             token_file(at.tokens, cluster)?.revoke(&name).map_err(unusable)?;

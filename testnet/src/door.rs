@@ -160,7 +160,8 @@ impl Door {
         if is_known {
             self.tokens.revoke(TOKEN)?;
         }
-        let token = self.tokens.create(TOKEN, Right::Write, vec![BucketPattern::all()], None)?;
+        let token =
+            self.tokens.create(TOKEN, Right::Write, vec![BucketPattern::all()], None, "")?;
         let line = format!("header = \"Authorization: Bearer {token}\"\n");
         Ok(files::write(&self.curl(), &line, files::SECRET)?)
     }

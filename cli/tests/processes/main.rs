@@ -29,6 +29,7 @@ mod names;
 mod node_faults;
 mod outage;
 mod output;
+mod redis;
 mod refusals;
 mod repair;
 mod reports;

@@ -6,9 +6,10 @@
 //! [[token]]
 //! name = "shop"
 //! hash = "5f0c…"                     # blake3 of the token, which nobody can turn back
-//! may = "write"                      # read or write
+//! may = "write"                      # read, write or manage
 //! buckets = ["carts", "orders-*"]
 //! until = "2027-01-01T00:00:00Z"     # absent: no end
+//! choices = "r 1 w 2"                # defaults of Redis connections; absent: the bucket's
 //! ```
 //!
 //! The door looks at the file every two seconds, so a token that is taken out of it is good for nothing soon after. The cluster itself
@@ -62,6 +63,9 @@ pub struct Grant {
     /// When it ends.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "moment")]
     pub until: Option<SystemTime>,
+    /// The quorum choices that a Redis connection begins with, as `ATOLL.USE` takes them.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub choices: String,
     /// It is a link to the console: good for nothing but one exchange for a token.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     link: bool,
@@ -167,6 +171,7 @@ impl TokenFile {
         may: Right,
         buckets: Vec<BucketPattern>,
         until: Option<SystemTime>,
+        choices: &str,
     ) -> Result<String, TokensError> {
         let token = drawn();
         self.change(|all| {
@@ -178,7 +183,15 @@ impl TokenFile {
                 return Err(TokensError::TooMany);
             }
             let (name, hash) = (name.to_owned(), hash_of(&token));
-            all.push(Grant { name, hash, may, buckets, until, link: false });
+            all.push(Grant {
+                name,
+                hash,
+                may,
+                buckets,
+                until,
+                choices: choices.to_owned(),
+                link: false,
+            });
             Ok(())
         })?;
         Ok(token)
@@ -202,6 +215,7 @@ impl TokenFile {
                 may: Right::Write,
                 buckets: vec!["*".parse().expect("a pattern")],
                 until: Some(SystemTime::now() + LINK_LASTS),
+                choices: String::new(),
                 link: true,
             });
             Ok(())
@@ -354,8 +368,8 @@ mod right {
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Right, D::Error> {
         let word = String::deserialize(from)?;
-        let right = [Right::Read, Right::Write].into_iter().find(|right| right.word() == word);
-        right.ok_or_else(|| D::Error::custom(format!("`{word}` is neither read nor write")))
+        let right = Right::ALL.into_iter().find(|right| right.word() == word);
+        right.ok_or_else(|| D::Error::custom(format!("`{word}` is not read, write or manage")))
     }
 }
 
@@ -406,8 +420,9 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let file = file(&folder);
         let tokens = Tokens::of(file.clone()).expect("no file is no token");
-        let token =
-            file.create("shop", Right::Write, patterns(&["carts", "o-*"]), None).expect("created");
+        let token = file
+            .create("shop", Right::Write, patterns(&["carts", "o-*"]), None, "")
+            .expect("created");
         assert!(!fs::read_to_string(file.path()).expect("a file").contains(&token));
 
         look_now(&tokens);
@@ -417,7 +432,7 @@ mod tests {
         assert!(tokens.find(&token[..token.len() - 1]).is_none());
         assert!(tokens.find("").is_none());
 
-        let again = file.create("shop", Right::Read, patterns(&["*"]), None);
+        let again = file.create("shop", Right::Read, patterns(&["*"]), None, "");
         assert!(matches!(again, Err(TokensError::Taken(_))));
         file.revoke("shop").expect("it was there");
         look_now(&tokens);
@@ -445,10 +460,11 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let file = file(&folder);
         let past = SystemTime::now() - Duration::from_secs(1);
-        let token = file.create("a", Right::Read, patterns(&["*"]), Some(past)).expect("created");
+        let token =
+            file.create("a", Right::Read, patterns(&["*"]), Some(past), "").expect("created");
         let tokens = Tokens::of(file.clone()).expect("a file");
         assert!(tokens.find(&token).is_none());
-        file.create("a", Right::Read, patterns(&["*"]), None).expect("the name is free");
+        file.create("a", Right::Read, patterns(&["*"]), None, "").expect("the name is free");
         assert_eq!(file.load().expect("a file").len(), 1);
     }
 
@@ -457,7 +473,7 @@ mod tests {
     fn a_file_that_cannot_be_trusted_lets_nobody_in() {
         let folder = tempfile::tempdir().expect("a folder");
         let file = file(&folder);
-        let token = file.create("a", Right::Read, patterns(&["*"]), None).expect("created");
+        let token = file.create("a", Right::Read, patterns(&["*"]), None, "").expect("created");
         let tokens = Tokens::of(file.clone()).expect("a file");
         assert!(tokens.find(&token).is_some());
 
