@@ -5,7 +5,7 @@ use super::{Mistake, Place, Values};
 /// A command line whose values are not filled in yet.
 #[derive(Clone, Debug)]
 pub struct Line {
-    /// The words; the first is `atoll`.
+    /// The words; the first is `atoll` or `redis-cli`.
     pub words: Vec<Word>,
 }
 
@@ -57,10 +57,12 @@ impl Line {
             return Err(Mistake { place: place(byte), what });
         }
         match words.first() {
-            Some(first) if first.text == "atoll" => Ok(Line { words }),
+            Some(first) if matches!(first.text.as_str(), "atoll" | "redis-cli") => {
+                Ok(Line { words })
+            }
             _ => Err(Mistake {
                 place: place(0),
-                what: "a command of a story begins with `atoll`".to_owned(),
+                what: "a command of a story begins with `atoll` or `redis-cli`".to_owned(),
             }),
         }
     }

@@ -1,7 +1,7 @@
 //! The stories that come with the program.
 
 /// Each by its name, in the order in which a newcomer may like to hear them.
-pub const SHIPPED: [(&str, &str); 14] = [
+pub const SHIPPED: [(&str, &str); 15] = [
     ("stale-read", include_str!("../../stories/stale-read.toml")),
     ("sloppy-quorum", include_str!("../../stories/sloppy-quorum.toml")),
     ("shopping-cart", include_str!("../../stories/shopping-cart.toml")),
@@ -12,6 +12,7 @@ pub const SHIPPED: [(&str, &str); 14] = [
     ("kill-all", include_str!("../../stories/kill-all.toml")),
     ("rolling-restart", include_str!("../../stories/rolling-restart.toml")),
     ("split-and-heal", include_str!("../../stories/split-and-heal.toml")),
+    ("redis-counters", include_str!("../../stories/redis-counters.toml")),
     ("lose-a-zone", include_str!("../../stories/lose-a-zone.toml")),
     ("wiped-node", include_str!("../../stories/wiped-node.toml")),
     ("clock-jump", include_str!("../../stories/clock-jump.toml")),

@@ -33,7 +33,7 @@ struct Child {
 }
 
 impl Children {
-    /// None yet. They run this program, in this folder, with these variables set.
+    /// None yet. `atoll` stands for this program. They run in this folder, with these variables set.
     pub fn new(
         program: PathBuf,
         folder: PathBuf,
@@ -100,8 +100,12 @@ impl Children {
         self.count += 1;
         let output = self.folder.join(format!("{}.out", self.count));
         let error = self.folder.join(format!("{}.err", self.count));
-        let process = Command::new(&self.program)
-            .args(words)
+        let program = if words[0] == "atoll" { &self.program } else { Path::new(&words[0]) };
+        let not_started = |error: io::Error| {
+            io::Error::new(error.kind(), format!("{}: {error}; is it installed?", words[0]))
+        };
+        let process = Command::new(program)
+            .args(&words[1..])
             .current_dir(&self.folder)
             .envs(self.environment.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::null())
@@ -109,7 +113,8 @@ impl Children {
             .stderr(File::create(&error)?)
             .process_group(0)
             .kill_on_drop(true)
-            .spawn()?;
+            .spawn()
+            .map_err(not_started)?;
         Ok(Child { process, output, error })
     }
 }

@@ -9,7 +9,10 @@ use clap::{Command, CommandFactory as _};
 pub fn check(story: &Story) -> Result<(), Mistake> {
     let mut program = crate::Cli::command();
     program.build();
-    story.lines().try_for_each(|line| check_line(&program, line))
+    story
+        .lines()
+        .filter(|line| line.words[0].text == "atoll")
+        .try_for_each(|line| check_line(&program, line))
 }
 
 fn check_line(program: &Command, line: &Line) -> Result<(), Mistake> {
@@ -66,7 +69,7 @@ pub fn addressed(words: &[String], testnet: &str) -> Vec<String> {
     let takes_name = called(command).starts_with("atoll testnet ")
         && command.get_arguments().any(|argument| argument.get_long() == Some("name"));
     let is_named = words.iter().any(|word| word == "--name" || word.starts_with("--name="));
-    let mut words = words[1..].to_vec();
+    let mut words = words.to_vec();
     if takes_name && !is_named {
         words.extend(["--name".to_owned(), testnet.to_owned()]);
     }
@@ -134,7 +137,7 @@ mod tests {
     fn whom_they_speak_to() {
         let addressed = |line: &str| {
             let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-            super::addressed(&words, "s").join(" ")
+            super::addressed(&words, "s")[1..].join(" ")
         };
         assert_eq!(addressed("atoll testnet kill n1"), "testnet kill n1 --name s");
         assert_eq!(addressed("atoll testnet kill n1 --name t"), "testnet kill n1 --name t");
