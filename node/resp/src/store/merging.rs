@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use atoll_client::{
     After, ContextToken, Effect, Kind, Operation, Options, ReadReply, RequestError, Ttl,
 };
+use atoll_wire::limits::OPERATION_TAIL_BYTES_MAX;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
@@ -141,6 +142,11 @@ impl<'a> Write<'a> {
             _ => Ttl::AsTheBucketSays,
         };
         let operation = layout::operation(edit, &read.reading, !existed || !slot.exists())?;
+        if matches!(edit, Edit::Insert(..) | Edit::Remove(..))
+            && operation.encode().len() > OPERATION_TAIL_BYTES_MAX
+        {
+            return Err(Error::refused("a command writes at most 1 MiB to a key: split it up"));
+        }
         Ok(Some(Write { key, edit, operation, seen, ttl }))
     }
 
