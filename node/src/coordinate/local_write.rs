@@ -4,11 +4,12 @@
 //! read the copy in between. The own copy is the record of an owner, or the hint of a fallback that coordinates.
 
 use atoll_antientropy::{
-    CausalPart, Context, DotNote, Event, Kind, Refused, Replica, SESSIONS_FREE, Stamp, State,
+    CausalPart, Context, DotNote, Event, Kind, Reading, Refused, Replica, SESSIONS_FREE, Stamp,
+    State,
 };
 use atoll_ring::{NodeId, Quorum};
 use atoll_wire::{
-    Ack, ErrorCode, Failure,
+    Ack, ErrorCode, Failure, Returned,
     limits::{SIBLINGS_MAX, STATE_BYTES_MAX},
 };
 
@@ -50,6 +51,7 @@ pub(super) struct Turn {
     /// What goes to the other owners: the change, or all that is known here.
     pub(super) delta: Replica,
     pub(super) on_disk: Ticket,
+    pub(super) returned: Returned,
 }
 
 /// How large the own copy was before the change. A key that is over a limit already may become smaller, or stay as it is.
@@ -153,14 +155,17 @@ impl Planned<'_> {
         // a change that is refused from here on leaves its counter unused: nothing carries it
         let seen = prior.seen.map(|seen| floor.without_collected(seen, &state));
         let delta = self.delta(&state, seen.as_ref(), event)?;
+        let read_at_ms = self.change.request.returning.then(|| self.node.clock().wall_ms());
+        let shown = read_at_ms.map(|now_ms| (state.read(now_ms), now_ms));
         state.join(delta.clone());
+        let returned = shown.map(|(before, now_ms)| returned(&before, &state.read(now_ms)));
         self.check_limits(&before, &state)?;
         let on_disk = self.queue(&note, summary, &state)?;
         // a reader that is shown the change at an owner is to be shown there, too, what its writer's session had seen before
         // and expiry covers what the living siblings had replaced, so these must come with it
         let is_enough = delta.context().covers(&prior.after) && self.change.expired_by_ms.is_none();
         let delta = if is_enough { delta.into() } else { Replica { state, floor } };
-        Ok(Turn { event, delta, on_disk })
+        Ok(Turn { event, delta, on_disk, returned: returned.unwrap_or_default() })
     }
 
     /// Whether the change may still be made here: much may have happened while we waited for counters.
@@ -286,6 +291,16 @@ impl Planned<'_> {
                 kept.ok_or_else(|| replica::hints_full(node, owner))
             }
         }
+    }
+}
+
+/// What a write returns to a client that asked for the reading after it.
+fn returned(before: &Reading, after: &Reading) -> Returned {
+    let count = |elements| u32::try_from(elements).expect("a state is below 4 GiB");
+    Returned {
+        added: count(after.elements_not_in(before)),
+        removed: count(before.elements_not_in(after)),
+        reading: after.encode().into(),
     }
 }
 

@@ -14,7 +14,7 @@ use atoll_antientropy::{Context, Event, Replica};
 use atoll_ring::{NodeId, Outcome as Verdict, Quorum, Vote};
 use atoll_transport::Boxed;
 use atoll_wire::{
-    Ack, Deed, DotParts, Effect, ErrorCode, Failure, Outcome, Receipt, Replicate, Stored,
+    Ack, Deed, DotParts, Effect, ErrorCode, Failure, Outcome, Receipt, Replicate, Returned, Stored,
 };
 use bytes::Bytes;
 use futures_util::{
@@ -52,6 +52,7 @@ pub(super) struct Replication {
     context: Context,
     session: Option<Context>,
     event: Event,
+    returned: Returned,
     /// A quarter of the time: whoever was asked so long ago and is silent is given up.
     patience: Duration,
     silence_ends: Instant,
@@ -106,7 +107,7 @@ impl Replication {
         fallbacks: Fallbacks,
     ) -> Box<Self> {
         let Planned { node, due, place, quorum, seat, context, session, .. } = write;
-        let Turn { event, delta, on_disk } = turn;
+        let Turn { event, delta, on_disk, returned } = turn;
         let now = node.clock().now();
         let patience = due.deadline.saturating_duration_since(now) / SILENCE_SHARE;
         let asked = match seat {
@@ -122,6 +123,7 @@ impl Replication {
             context,
             session,
             event,
+            returned,
             patience,
             silence_ends: now + patience,
             was_patient: false,
@@ -328,7 +330,8 @@ impl Replication {
         let answer = match verdict {
             Verdict::Won => {
                 let dot = self.dot();
-                Ok(Stored { context, session: session.unwrap_or_default(), dot, receipt })
+                let returned = std::mem::take(&mut self.returned);
+                Ok(Stored { context, session: session.unwrap_or_default(), dot, receipt, returned })
             }
             Verdict::Lost if self.left_behind => Err(self.not_met(ErrorCode::StaleView, receipt)),
             Verdict::Lost => Err(self.not_met(ErrorCode::WriteQuorumNotMet, receipt)),

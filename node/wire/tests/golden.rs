@@ -26,7 +26,7 @@ use atoll_wire::{
     MovesReport, NodeLegs, NodeStatus, One, Outcome, Part, PartitionRepair, PeerStatus, Ping, Pong,
     Propose, Proposed, Raft, RaftReply, Recall, Recalled, Receipt, Remains, RemainsQuery, Repair,
     RepairQuery, RepairReport, RepairRun, RepairStarted, Replica, ReplicaReport, Replicate,
-    Replicated, Reply, Request, Role, Roots, RowKind, Scan, Scanned, ScannedRow, Shard,
+    Replicated, Reply, Request, Returned, Role, Roots, RowKind, Scan, Scanned, ScannedRow, Shard,
     StatusQuery, Step, Stored, StrongWrite, Times, Trace, Transact, Unmatched, ViewQuery,
     ViewReply, Welcome, Write,
     bucket::{Creation, Properties},
@@ -234,6 +234,7 @@ fn requests() -> Vec<Request> {
             user: 0x5152_5354_5556_5758,
             condition: Condition::Value([0x61; 32]),
             tried: true,
+            returning: true,
             operation: Bytes::from_static(b"an operation, as it is"),
         }),
         Request::List(List {
@@ -347,6 +348,7 @@ fn replies() -> Vec<(Kind, Reply)> {
         session: Bytes::from_static(b"all that the session has seen"),
         dot: (3, 1, 70_000),
         receipt: receipt(),
+        returned: Returned { added: 5, removed: 6, reading: Bytes::new() },
     };
     vec![
         (

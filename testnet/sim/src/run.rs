@@ -55,7 +55,7 @@ pub const SELDOM: [&str; 3] = ["x", "y", "z"];
 pub const QUEUE: [&str; 6] = ["q1", "q2", "q3", "q4", "q5", "q6"];
 
 /// Pauses between rounds of tombstone collection. Short ones let a round fit between two faults, and overtake late messages.
-const PERIODS_MS: [u64; 4] = [200, 400, 1000, 8000];
+const PERIODS_MS: [u64; 4] = [400, 1000, 2000, 8000];
 
 /// Who reads every key of the other kinds once more.
 const LAST_READER: u32 = 900;

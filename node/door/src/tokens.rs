@@ -6,9 +6,10 @@
 //! [[token]]
 //! name = "shop"
 //! hash = "5f0c…"                     # blake3 of the token, which nobody can turn back
-//! may = "write"                      # read or write
+//! may = "write"                      # read, write or manage
 //! buckets = ["carts", "orders-*"]
 //! until = "2027-01-01T00:00:00Z"     # absent: no end
+//! choices = "r 1 w 2"                # defaults of Redis connections; absent: the bucket's
 //! ```
 //!
 //! The door looks at the file every two seconds, so a token that is taken out of it is good for nothing soon after. The cluster itself
@@ -41,7 +42,7 @@ const BEGINS: &str = "atoll_";
 const LINK_LASTS: Duration = Duration::from_secs(120);
 
 /// How long somebody who came by a link stays.
-pub(crate) const SESSION_LASTS: Duration = Duration::from_secs(12 * 3600);
+pub const SESSION_LASTS: Duration = Duration::from_secs(12 * 3600);
 
 /// Most tokens in a file.
 const TOKENS_MAX: usize = 1000;
@@ -62,6 +63,9 @@ pub struct Grant {
     /// When it ends.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "moment")]
     pub until: Option<SystemTime>,
+    /// The quorum choices that a Redis connection begins with, as `ATOLL.USE` takes them.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub choices: String,
     /// It is a link to the console: good for nothing but one exchange for a token.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     link: bool,
@@ -70,6 +74,8 @@ pub struct Grant {
 impl Grant {
     /// Whether it lets its owner do this with a bucket.
     pub fn allows(&self, right: Right, bucket: &str) -> bool {
+        // `carts@5f0c21aa` is one of several buckets called `carts`
+        let bucket = bucket.split('@').next().unwrap_or(bucket);
         self.may >= right && self.buckets.iter().any(|pattern| pattern.covers(bucket))
     }
 
@@ -165,6 +171,7 @@ impl TokenFile {
         may: Right,
         buckets: Vec<BucketPattern>,
         until: Option<SystemTime>,
+        choices: &str,
     ) -> Result<String, TokensError> {
         let token = drawn();
         self.change(|all| {
@@ -176,7 +183,15 @@ impl TokenFile {
                 return Err(TokensError::TooMany);
             }
             let (name, hash) = (name.to_owned(), hash_of(&token));
-            all.push(Grant { name, hash, may, buckets, until, link: false });
+            all.push(Grant {
+                name,
+                hash,
+                may,
+                buckets,
+                until,
+                choices: choices.to_owned(),
+                link: false,
+            });
             Ok(())
         })?;
         Ok(token)
@@ -200,6 +215,7 @@ impl TokenFile {
                 may: Right::Write,
                 buckets: vec!["*".parse().expect("a pattern")],
                 until: Some(SystemTime::now() + LINK_LASTS),
+                choices: String::new(),
                 link: true,
             });
             Ok(())
@@ -267,7 +283,7 @@ fn hash_of(token: &str) -> String {
 }
 
 /// The tokens as the door knows them.
-pub(crate) struct Tokens {
+pub struct Tokens {
     file: TokenFile,
     known: Mutex<Known>,
 }
@@ -284,7 +300,7 @@ impl Tokens {
     ///
     /// # Errors
     /// See [`TokensError`].
-    pub(crate) fn of(file: TokenFile) -> Result<Self, TokensError> {
+    pub fn of(file: TokenFile) -> Result<Self, TokensError> {
         let stamp = stamp(file.path());
         let grants = by_hash(file.load()?);
         let known = Mutex::new(Known { looked: Instant::now(), stamp, grants });
@@ -292,7 +308,7 @@ impl Tokens {
     }
 
     /// What a token stands for now; none if nothing.
-    pub(crate) fn find(&self, token: &str) -> Option<Arc<Grant>> {
+    pub fn find(&self, token: &str) -> Option<Arc<Grant>> {
         let mut known = self.known.lock().expect("no panic holds it");
         if known.looked.elapsed() >= LOOK_EVERY {
             known.look(&self.file);
@@ -303,7 +319,7 @@ impl Tokens {
     }
 
     /// A token for a link to the console; none if the link is good no more.
-    pub(crate) fn enter(&self, link: &str) -> Option<String> {
+    pub fn enter(&self, link: &str) -> Option<String> {
         let token = self.file.exchange(link).unwrap_or_else(|error| {
             tracing::warn!(%error, "nobody is let in until the tokens can be written");
             None
@@ -352,8 +368,8 @@ mod right {
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Right, D::Error> {
         let word = String::deserialize(from)?;
-        let right = [Right::Read, Right::Write].into_iter().find(|right| right.word() == word);
-        right.ok_or_else(|| D::Error::custom(format!("`{word}` is neither read nor write")))
+        let right = Right::ALL.into_iter().find(|right| right.word() == word);
+        right.ok_or_else(|| D::Error::custom(format!("`{word}` is not read, write or manage")))
     }
 }
 
@@ -404,8 +420,9 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let file = file(&folder);
         let tokens = Tokens::of(file.clone()).expect("no file is no token");
-        let token =
-            file.create("shop", Right::Write, patterns(&["carts", "o-*"]), None).expect("created");
+        let token = file
+            .create("shop", Right::Write, patterns(&["carts", "o-*"]), None, "")
+            .expect("created");
         assert!(!fs::read_to_string(file.path()).expect("a file").contains(&token));
 
         look_now(&tokens);
@@ -415,7 +432,7 @@ mod tests {
         assert!(tokens.find(&token[..token.len() - 1]).is_none());
         assert!(tokens.find("").is_none());
 
-        let again = file.create("shop", Right::Read, patterns(&["*"]), None);
+        let again = file.create("shop", Right::Read, patterns(&["*"]), None, "");
         assert!(matches!(again, Err(TokensError::Taken(_))));
         file.revoke("shop").expect("it was there");
         look_now(&tokens);
@@ -443,10 +460,11 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let file = file(&folder);
         let past = SystemTime::now() - Duration::from_secs(1);
-        let token = file.create("a", Right::Read, patterns(&["*"]), Some(past)).expect("created");
+        let token =
+            file.create("a", Right::Read, patterns(&["*"]), Some(past), "").expect("created");
         let tokens = Tokens::of(file.clone()).expect("a file");
         assert!(tokens.find(&token).is_none());
-        file.create("a", Right::Read, patterns(&["*"]), None).expect("the name is free");
+        file.create("a", Right::Read, patterns(&["*"]), None, "").expect("the name is free");
         assert_eq!(file.load().expect("a file").len(), 1);
     }
 
@@ -455,7 +473,7 @@ mod tests {
     fn a_file_that_cannot_be_trusted_lets_nobody_in() {
         let folder = tempfile::tempdir().expect("a folder");
         let file = file(&folder);
-        let token = file.create("a", Right::Read, patterns(&["*"]), None).expect("created");
+        let token = file.create("a", Right::Read, patterns(&["*"]), None, "").expect("created");
         let tokens = Tokens::of(file.clone()).expect("a file");
         assert!(tokens.find(&token).is_some());
 
