@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 const LIFE: Duration = Duration::from_secs(50);
 const VALUE: &[u8] = &[b'x'; 1024];
-const IN_FLIGHT: usize = 128;
+const IN_FLIGHT: usize = 256;
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
 /// Keys are due in groups, so many times a second.

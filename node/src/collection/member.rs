@@ -119,6 +119,9 @@ fn obstacle_in(node: &Local, shard: Shard) -> Result<Option<&'static str>, Store
         Some("has lost data of")
     } else if has_damaged_key(node, shard) {
         Some("has a damaged record in")
+    } else if node.collection().state().raised.contains(&partition) {
+        // no danger, but the comparison would fetch each tombstone that others have removed already
+        Some("is still removing the tombstones of")
     } else if mutation::is_on(Mutation::IgnoreHints) {
         None
     } else if node.hints().any_of(partition)? {

@@ -467,10 +467,11 @@ impl<'a> Exchange<'a> {
         self.node.repair().book(partition, |book| book.bytes += bytes as u64);
     }
 
-    /// Lets others run; while clients are served, for several times as long as we have worked.
+    /// Lets others run; while clients are served, for several times as long as we have worked. A comparison for floors does not rest:
+    /// the busier the node, the more tombstones would pile up behind it.
     pub(super) async fn rest(&mut self) {
         let now = self.node.clock().now();
-        if self.node.repair().is_busy(now) {
+        if self.node.repair().is_busy(now) && !self.for_floors {
             let worked = now.saturating_duration_since(self.working_since);
             tokio::time::sleep((worked * REST_PER_WORK).min(REST_MAX)).await;
         }
