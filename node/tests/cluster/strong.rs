@@ -459,3 +459,23 @@ async fn levels_are_refused() {
     let failure = bucket.change(N[0], "k", wanted(add)).await;
     assert_eq!(failure.expect_err("no set").code, ErrorCode::WrongKind);
 }
+
+/// Without a majority of the voters strong keys go on. Only an owner that has lost its memory waits: it needs a new number to vote.
+#[tokio::test(start_paused = true)]
+async fn a_frozen_ring_holds_up_only_an_owner_without_memory() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.release_exchange();
+    let bucket = Strong::create(&cluster).await;
+    cluster.log.set_majority(false);
+    bucket.done(N[0], "seat", put("ann")).await;
+    cluster.wipe(N[2]);
+    cluster.boot(N[2]).await;
+    for is_frozen in [true, false] {
+        cluster.log.set_majority(!is_frozen);
+        tokio::time::sleep(Duration::from_secs(120)).await;
+        bucket.assert_is(N[2], "seat", "ann").await;
+        cluster.isolate(N[1]);
+        assert_eq!(bucket.get(N[0], "seat").await.is_err(), is_frozen);
+        cluster.rejoin(N[1]);
+    }
+}
