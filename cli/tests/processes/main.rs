@@ -31,6 +31,7 @@ mod outage;
 mod output;
 mod redis;
 mod refusals;
+mod remains;
 mod repair;
 mod reports;
 mod selectors;
