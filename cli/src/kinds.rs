@@ -164,7 +164,8 @@ pub async fn counter(command: CounterCommand, cluster: Option<&str>, format: For
         CounterCommand::Get(args) => return read(args, Kind::Counter, cluster, format).await,
     };
     let once = Operation::Increment(atoll_client::Increment::Once(sign * by));
-    let caller = SessionClient::connect(&choices, cluster).await?;
+    let mut caller = SessionClient::connect(&choices, cluster).await?;
+    caller.options.returning = true;
     let counted = caller.change(&key, &once, context.as_ref()).await;
     caller.close().await;
     put::show("atoll.change/v1", "counted", &key, &counted?, &caller.telling(format))
