@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   eval "$(atoll testnet env)"
+//!   atoll del testnet/hello
 //!   cargo run --release -p atoll-bench --example churn -- 2000 3600
 //! ```
 //!
