@@ -280,7 +280,7 @@ fn there_is_a_bound() {
     assert_eq!(registry.join(&other), [id]);
     assert_eq!(Registry::decode(&registry.encode(), 3), Ok(registry));
     let many = u32::MAX.to_le_bytes();
-    assert_eq!(Registry::decode(&many, 3), Err(RegistryError::TooMany { count: u32::MAX >> 1 }));
+    assert_eq!(Registry::decode(&many, 3), Err(RegistryError::TooMany { count: u32::MAX >> 2 }));
 }
 
 /// What is kept on a disk in the first format, in which nothing could be appended, is read as it was meant.
