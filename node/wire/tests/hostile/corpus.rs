@@ -504,10 +504,10 @@ fn header_of(frame: &[u8]) -> Vec<u8> {
 fn peers_of_zeros() -> Vec<u8> {
     let status = postcard::to_stdvec(&NodeStatus::default()).expect("in memory");
     let head = [&EPOCH[..], &status].concat();
-    let head = &head[..head.len() - 1]; // without the count of peers
-    let peers = (HEADER_BYTES_MAX - head.len() - 3) / 5;
+    let head = &head[..head.len() - 6]; // without the count of peers, and what follows them
+    let peers = (HEADER_BYTES_MAX - head.len() - 3 - 5) / 5;
     let count = postcard::to_stdvec(&peers).expect("in memory");
-    frame(Kind::Status.number(), 1, &[head, &count, &vec![0; peers * 5]].concat(), &[])
+    frame(Kind::Status.number(), 1, &[head, &count, &vec![0; peers * 5 + 5]].concat(), &[])
 }
 
 /// As many replicas as fit, of seven bytes each: more than are read.
