@@ -326,14 +326,15 @@ pub(crate) async fn start_all(
         if wanted.iter().all(|node| gone.contains(node)) {
             return Err(StartError::NoMembers { nodes: wanted });
         }
-        let mut running = Vec::new();
-        for node in testnet.nodes() {
-            if matches!(node.condition()?, Condition::Running(_)) {
-                running.push(node);
-            }
-        }
-        probe.until_they_hear_each_other(&running, HEARD_LIMIT).await;
     }
+    // also if all ran already: `begin` may have started them a moment ago
+    let mut running = Vec::new();
+    for node in testnet.nodes() {
+        if matches!(node.condition()?, Condition::Running(_)) {
+            running.push(node);
+        }
+    }
+    probe.until_they_hear_each_other(&running, HEARD_LIMIT).await;
     Ok(changed)
 }
 
