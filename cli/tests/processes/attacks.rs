@@ -20,7 +20,7 @@ use bytes::Bytes;
 use crate::testnet::Testnet;
 
 const NODES: u16 = 4;
-const PORT: u16 = 35_400;
+const PORT: u16 = 15_100;
 const SECRET: &str = "k";
 
 /// Requests of garbage that each attacker sends to each node.

@@ -55,7 +55,7 @@ async fn load(testnet: &Testnet, acknowledged: Arc<AtomicU32>, stop: Arc<AtomicB
 /// before the backup began is read, and the ring can change again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_whole_testnet_comes_back() {
-    let testnet = Arc::new(Testnet::up_with_partitions(3, 31_100, 64));
+    let testnet = Arc::new(Testnet::up_with_partitions(3, 30_100, 64));
     let (_folder, backup) = place();
     testnet.ok(&["bucket", "create", "tags", "--kind", "set"]);
     testnet.ok(&["set", "add", "colours", "red", "--bucket", "tags"]);
@@ -105,7 +105,7 @@ async fn a_whole_testnet_comes_back() {
 /// since the backup stays.
 #[test]
 fn one_node_comes_back_among_the_living() {
-    let testnet = Testnet::up(3, 31_200);
+    let testnet = Testnet::up(3, 30_200);
     let (_folder, backup) = place();
     testnet.ok(&["put", "old", "1", "-w", "all"]);
     testnet.ok(&["cluster", "backup", path(&backup)]);
@@ -127,7 +127,7 @@ fn one_node_comes_back_among_the_living() {
 /// Whatever can be seen to be wrong is refused with the reason and what to type, and nothing is changed.
 #[test]
 fn what_is_refused() {
-    let testnet = Testnet::up(2, 31_300);
+    let testnet = Testnet::up(2, 30_300);
     let (folder, backup) = place();
     testnet.ok(&["put", "k", "v", "-w", "all"]);
     testnet.ok(&["cluster", "backup", path(&backup)]);
@@ -173,7 +173,7 @@ fn what_is_refused() {
 
     // another cluster's settings
     let other = folder.path().join("other");
-    let init = ["cluster", "init", path(&other), "--node", "127.0.0.1:31390", "--replicas", "1"];
+    let init = ["cluster", "init", path(&other), "--node", "127.0.0.1:30390", "--replicas", "1"];
     testnet.ok(&init);
     let config = other.join("n1/node.toml");
     let strange = ["cluster", "restore", path(&backup), "--config", path(&config)];
@@ -184,7 +184,7 @@ fn what_is_refused() {
 /// A node that is down is not forgotten silently: it must be left out by name.
 #[test]
 fn a_node_that_is_down_is_named() {
-    let testnet = Testnet::up(3, 31_400);
+    let testnet = Testnet::up(3, 30_400);
     let (_folder, backup) = place();
     testnet.ok(&["testnet", "kill", "n3"]);
     let ran = testnet.run(&["cluster", "backup", path(&backup)]);

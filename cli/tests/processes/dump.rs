@@ -7,7 +7,7 @@ use crate::testnet::Testnet;
 /// What was put is there on each owner and nowhere else, in every format.
 #[test]
 fn a_dump_of_a_real_node() {
-    let testnet = Testnet::up(4, 24_600);
+    let testnet = Testnet::up(4, 24_100);
     testnet.ok(&["put", "tea", "green", "-w", "all"]);
     let json = |arguments: &[&str]| -> Value {
         let all = [arguments, &["-o", "json"]].concat();

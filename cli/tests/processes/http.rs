@@ -33,7 +33,7 @@ const KEYS: &str = "/v1/buckets/default/keys/";
 /// names no context.
 #[test]
 fn bytes_go_in_and_out() {
-    let testnet = Testnet::up(3, 37_000);
+    let testnet = Testnet::up(3, 17_000);
     let door = Door::of(&testnet);
     let every_byte: Vec<u8> = (0..=u8::MAX).collect();
     for key in ["a", "cart%3A7", "2026/a.jpg", "%FF%00", "?key64=Li4", "?key64=YS8uL2I"] {
@@ -66,7 +66,7 @@ fn bytes_go_in_and_out() {
 /// Values that were written without knowledge of each other are all there, each with a URL; who has seen both replaces both.
 #[test]
 fn siblings_have_urls() {
-    let testnet = Testnet::up(3, 37_010);
+    let testnet = Testnet::up(3, 17_010);
     let door = Door::of(&testnet);
     let path = format!("{KEYS}cart");
     for value in ["apples", "pears"] {
@@ -92,7 +92,7 @@ fn siblings_have_urls() {
 /// Each kind of value takes its operations. What is sent twice under one number counts once, and a session sees its own writes.
 #[test]
 fn operations_count_once() {
-    let testnet = Testnet::up(3, 37_020);
+    let testnet = Testnet::up(3, 17_020);
     for kind in ["counter", "set", "flag", "max", "map"] {
         testnet.ok(&["bucket", "create", kind, "--kind", kind]);
     }
@@ -151,7 +151,7 @@ fn operations_count_once() {
 /// In a strong bucket a condition holds; in any other one it is refused. A transaction does all or nothing, and whoever watches hears of it.
 #[test]
 fn strong_keys_have_conditions() {
-    let testnet = Testnet::up(3, 37_030);
+    let testnet = Testnet::up(3, 17_030);
     testnet.ok(&["bucket", "create", "seats", "--kind", "strong"]);
     let door = Door::of(&testnet);
     let path = "/v1/buckets/seats/keys/12A";
@@ -189,7 +189,7 @@ fn strong_keys_have_conditions() {
 /// A stream looked at its token with each heartbeat only, and told new values for 15 s after the token was revoked.
 #[test]
 fn a_revoked_token_hears_no_more_events() {
-    let testnet = Testnet::up(1, 37_110);
+    let testnet = Testnet::up(1, 17_110);
     testnet.ok(&["bucket", "create", "seats", "--kind", "strong"]);
     let door = Door::of(&testnet);
     let reader = door.reader(&testnet);
@@ -207,7 +207,7 @@ fn a_revoked_token_hears_no_more_events() {
 /// They were answered with 200 and a stream of problems that never ended.
 #[test]
 fn keys_that_cannot_be_are_not_watched() {
-    let testnet = Testnet::up(1, 37_120);
+    let testnet = Testnet::up(1, 17_120);
     testnet.ok(&["bucket", "create", "seats", "--kind", "strong"]);
     let door = Door::of(&testnet);
     for key in [String::new(), "a".repeat(5000)] {
@@ -218,7 +218,7 @@ fn keys_that_cannot_be_are_not_watched() {
 /// Answers without an `ETag` told caches to keep them and to revalidate, which they cannot.
 #[test]
 fn only_what_has_a_tag_is_cached() {
-    let testnet = Testnet::up(1, 37_130);
+    let testnet = Testnet::up(1, 17_130);
     let door = Door::of(&testnet);
     door.put(&format!("{KEYS}a"), b"x").is(200);
     assert_eq!(door.get(&format!("{KEYS}a")).header("cache-control"), "no-cache");
@@ -229,7 +229,7 @@ fn only_what_has_a_tag_is_cached() {
 /// that it was younger than what the key had forgotten.
 #[test]
 fn old_keys_take_numbered_changes() {
-    let testnet = Testnet::up(1, 37_140);
+    let testnet = Testnet::up(1, 17_140);
     testnet.ok(&["bucket", "create", "bank", "--kind", "strong"]);
     let door = Door::of(&testnet);
     let transact = |number: &str, changes: &Value| {
@@ -259,7 +259,7 @@ fn old_keys_take_numbered_changes() {
 /// A read could not show a token over HTTP; and token 0 passed every fence, there and on the command line.
 #[test]
 fn no_older_token_passes_a_fence() {
-    let testnet = Testnet::up(1, 37_150);
+    let testnet = Testnet::up(1, 17_150);
     testnet.ok(&["bucket", "create", "wiki", "--kind", "strong"]);
     let door = Door::of(&testnet);
     let with = |token: u64| format!("/v1/buckets/wiki/keys/page?token={token}");
@@ -274,7 +274,7 @@ fn no_older_token_passes_a_fence() {
 /// A key of a batch fails alone, a batch that makes no sense changes nothing, and a reader's token changes nothing either.
 #[test]
 fn many_keys_have_an_outcome_each() {
-    let testnet = Testnet::up(1, 37_160);
+    let testnet = Testnet::up(1, 17_160);
     let door = Door::of(&testnet);
     let many = |door: &Door, batch: Value| {
         door.ask("POST", "/v1/buckets/default/many?timeout=10s", &[], batch.to_string().as_bytes())
@@ -303,7 +303,7 @@ fn many_keys_have_an_outcome_each() {
 /// A listing comes in pages, or as lines of which the last one says that it was all.
 #[test]
 fn listings_say_that_they_are_done() {
-    let testnet = Testnet::up(1, 37_040);
+    let testnet = Testnet::up(1, 17_040);
     let door = Door::of(&testnet);
     for number in 0..25 {
         door.put(&format!("{KEYS}item-{number}"), b"v").is(200);
@@ -338,7 +338,7 @@ fn listings_say_that_they_are_done() {
 /// Whatever is wrong with a request is a problem in JSON that says what would be right.
 #[test]
 fn what_is_wrong_is_refused() {
-    let testnet = Testnet::up(1, 37_050);
+    let testnet = Testnet::up(1, 17_050);
     let door = Door::of(&testnet);
     let path = format!("{KEYS}a");
     let unknown = door.get(&format!("{path}?stric")).problem(400, "bad request");
@@ -382,7 +382,7 @@ fn what_is_wrong_is_refused() {
 /// Each path, method and option that `/openapi.json` names is there, and no other one.
 #[test]
 fn the_description_is_true() {
-    let testnet = Testnet::up(1, 37_070);
+    let testnet = Testnet::up(1, 17_070);
     let door = Door::of(&testnet);
     let description = door.get("/openapi.json").is(200).json();
     let paths = description["paths"].as_object().expect("paths");
@@ -412,7 +412,7 @@ fn the_description_is_true() {
 /// Other machines reach the door by TLS only. A certificate that is renewed is shown without a restart, and its names are names of the door.
 #[test]
 fn others_come_by_tls() {
-    let testnet = Testnet::up(1, 37_080);
+    let testnet = Testnet::up(1, 17_080);
     let refused = testnet.run(&["serve", "--http", "0.0.0.0:0"]);
     assert!(refused.code == 2 && refused.stderr.contains("--cert FILE --key FILE"), "{refused:?}");
 
@@ -457,7 +457,7 @@ fn others_come_by_tls() {
 /// door ends with its testnet, and one whose port is taken keeps no node from serving.
 #[test]
 fn a_testnet_has_a_door() {
-    let testnet = Testnet::up(1, 37_060);
+    let testnet = Testnet::up(1, 17_200);
     testnet.ok(&["put", "a", "apples"]);
     let env = testnet.ok(&["testnet", "env"]);
     let script = format!("{env}\ncurl -sK \"$ATOLL_CURL\" $ATOLL_HTTP{KEYS}a");
@@ -467,7 +467,7 @@ fn a_testnet_has_a_door() {
     let mode = std::fs::metadata(file).expect("there").permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
 
-    let other = Testnet::up(1, 37_060);
+    let other = Testnet::up(1, 17_200);
     let (one, two) = (Door::of(&testnet), Door::of(&other));
     assert_ne!(one.address, two.address);
     two.get(&format!("{KEYS}a")).problem(404, "no value");
@@ -486,7 +486,7 @@ fn a_testnet_has_a_door() {
 /// A link lets a browser in once. From then on its cookie does, for pages of the door itself and for no others.
 #[test]
 fn the_console_opens_by_a_link() {
-    let testnet = Testnet::up(3, 37_080);
+    let testnet = Testnet::up(3, 17_090);
     let door = Door::of(&testnet);
     let outside = [("Authorization", "")];
     let page = door.ask("GET", "/ui/", &outside, b"").is(200);

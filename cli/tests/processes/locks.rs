@@ -34,7 +34,7 @@ fn holder(testnet: &Testnet, key: &str) -> Option<u64> {
 /// between; and the tokens rise.
 #[test]
 fn one_at_a_time() {
-    let testnet = with_locks(35_300);
+    let testnet = with_locks(15_300);
     let folder = tempfile::tempdir().expect("a directory");
     let (count, tokens) = (folder.path().join("count"), folder.path().join("tokens"));
     std::fs::write(&count, "0").expect("writable");
@@ -60,7 +60,7 @@ fn one_at_a_time() {
 /// lock that was broken ends its command.
 #[test]
 fn a_dead_holder_keeps_nobody_waiting_for_ever() {
-    let testnet = with_locks(35_400);
+    let testnet = with_locks(15_400);
     let long = ["lock", "a", "--bucket", "locks", "--ttl", "2s", "--", "sleep", "30"];
     let mut first = start(&testnet, &long);
     until("the lock is held", || holder(&testnet, "a").is_some());
@@ -87,7 +87,7 @@ fn a_dead_holder_keeps_nobody_waiting_for_ever() {
 /// A command whose lock is lost ends with all that it has started, also with what does not listen.
 #[test]
 fn nothing_goes_on_without_the_lock() {
-    let testnet = with_locks(35_600);
+    let testnet = with_locks(15_600);
     let folder = tempfile::tempdir().expect("a directory");
     let file = folder.path().join("pid");
     let stubborn = format!(
@@ -109,7 +109,7 @@ fn nothing_goes_on_without_the_lock() {
 /// A program that waits for a value gets it, and the last one however many there were.
 #[test]
 fn a_watch_ends_with_the_last_value() {
-    let testnet = with_locks(35_500);
+    let testnet = with_locks(15_500);
     let first = ["watch", "go", "--bucket", "locks", "--since", "0", "--count", "1", "-o", "plain"];
     let mut waiting = start(&testnet, &first);
     let mut all = start(&testnet, &["watch", "go", "--bucket", "locks", "-o", "plain"]);

@@ -14,7 +14,7 @@ use crate::testnet::{Testnet, until};
 /// Nothing works without a token, a token does only what it may, and a revocation reaches an open connection.
 #[test]
 fn tokens_are_passwords() {
-    let testnet = Testnet::up_with_partitions(1, 39_600, 16);
+    let testnet = Testnet::up_with_partitions(1, 19_600, 16);
     let reader = token(&testnet, &["reader", "--may", "read", "--buckets", "redis"]);
     let writer = token(&testnet, &["writer"]);
     let door = Door::open(&testnet, &["set"]);
@@ -47,7 +47,7 @@ fn tokens_are_passwords() {
 /// Each database offers what its bucket can promise, and shares its values with the command line.
 #[test]
 fn databases_are_buckets() {
-    let testnet = Testnet::up_with_partitions(3, 39_610, 16);
+    let testnet = Testnet::up_with_partitions(3, 19_610, 16);
     let door = Door::open(&testnet, &["strong", "counter", "set", "register"]);
     door.client().check(&[
         ("SETNX k v", "-ERR ATOLL SETNX needs one order of all writes: SELECT 1, the strong…"),
@@ -83,7 +83,7 @@ fn databases_are_buckets() {
 /// A connection is never shown less than it wrote, where another one is. Failures say whether something was written.
 #[test]
 fn a_connection_reads_its_own_writes() {
-    let testnet = Testnet::up_with_faults(3, 39_620);
+    let testnet = Testnet::up_with_faults(3, 19_620);
     let door = Door::open(&testnet, &[]);
     let mut client = door.client();
     client.check(&[("ATOLL.WITH w all SET k old", "+OK"), ("WAIT 2 0", ":2")]);
@@ -99,7 +99,7 @@ fn a_connection_reads_its_own_writes() {
 /// Clients at two doors move units between two strong keys. Nobody sees half a transfer, and none is lost.
 #[test]
 fn transactions_are_atomic_across_doors() {
-    let testnet = Testnet::up_with_partitions(3, 39_630, 16);
+    let testnet = Testnet::up_with_partitions(3, 19_630, 16);
     let doors = [Door::open(&testnet, &["strong"]), Door::open(&testnet, &["strong"])];
     let transfer = |door: &Door| {
         let mut client = door.client();
@@ -130,7 +130,7 @@ fn transactions_are_atomic_across_doors() {
 /// An increment may skip its read. What another client has made of the key meanwhile stays as it is.
 #[test]
 fn an_increment_harms_no_other_value() {
-    let testnet = Testnet::up_with_partitions(1, 39_640, 16);
+    let testnet = Testnet::up_with_partitions(1, 19_640, 16);
     let door = Door::open(&testnet, &[]);
     let (mut ann, mut ben) = (door.client(), door.client());
     let greatest = i64::MAX.to_string();
@@ -150,7 +150,7 @@ fn an_increment_harms_no_other_value() {
 /// Each page is asked for on a new connection, as a pool may do it.
 #[test]
 fn a_scan_has_every_key_once() {
-    let testnet = Testnet::up_with_partitions(1, 39_650, 4);
+    let testnet = Testnet::up_with_partitions(1, 19_650, 4);
     let door = Door::open(&testnet, &[]);
     let mut missing: BTreeSet<String> = (0..200).map(|number| format!("k{number}")).collect();
     door.client()
@@ -172,7 +172,7 @@ fn a_scan_has_every_key_once() {
 /// A pipeline longer than the sockets' buffers is answered. What is past a limit ends one command or one connection.
 #[test]
 fn limits_hold() {
-    let testnet = Testnet::up_with_partitions(1, 39_660, 16);
+    let testnet = Testnet::up_with_partitions(1, 19_660, 16);
     let door = Door::open(&testnet, &["strong"]);
     let large = "v".repeat(1 << 20);
     let mut client = door.client();

@@ -46,7 +46,7 @@ fn bad_input_is_refused_by_name() {
 /// A context of another key, or of another cluster, is named as that.
 #[test]
 fn a_context_belongs_to_its_key_and_cluster() {
-    let (here, there) = (Testnet::up(1, 23_500), Testnet::up(1, 23_600));
+    let (here, there) = (Testnet::up(1, 23_420), Testnet::up(1, 23_440));
     let context = |testnet: &Testnet, key: &str| {
         let line = testnet.ok(&["put", key, "v", "-o", "plain"]);
         line.trim().split('\t').nth(1).expect("dot, tab, context").to_owned()

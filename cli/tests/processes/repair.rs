@@ -8,7 +8,7 @@ use crate::testnet::Testnet;
 /// how many keys were mended, and when all last agreed; a node that does not answer is named.
 #[test]
 fn owners_of_real_nodes_agree() {
-    let testnet = Testnet::up(3, 24_700);
+    let testnet = Testnet::up(3, 24_120);
     let json = |arguments: &[&str]| -> Value {
         let all = [arguments, &["-o", "json"]].concat();
         serde_json::from_str(&testnet.ok(&all)).expect("JSON")

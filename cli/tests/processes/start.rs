@@ -50,7 +50,7 @@ fn unsafe_or_wrong_settings_are_refused() {
 /// missing, and says what can be done.
 #[test]
 fn a_single_node_that_lost_something_does_not_serve() {
-    let testnet = Testnet::up(1, 24_400);
+    let testnet = Testnet::up(1, 24_020);
     for number in 0..20 {
         testnet.ok(&["put", &format!("k{number}"), "v"]);
     }

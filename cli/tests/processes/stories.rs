@@ -19,7 +19,7 @@ const SMALL: &str = "title = 'a test'\n[testnet]\nnodes = 2\nreplicas = 2\nparti
 /// true. Its testnet is gone afterwards, and the one started last is the one that it was. Lent another one, it uses that.
 #[test]
 fn a_story_ends_as_it_says_and_leaves_nothing() {
-    let testnet = Testnet::up(2, 34_500);
+    let testnet = Testnet::up(2, 14_500);
     let told = Told::new(&testnet);
     let steps = r#"
         [[step]]
@@ -47,7 +47,7 @@ fn a_story_ends_as_it_says_and_leaves_nothing() {
         [[step]]
         run = "atoll testnet judge run.jsonl"
     "#;
-    let ran = told.tell(steps, &["--base-port", "34520"]);
+    let ran = told.tell(steps, &["--base-port", "14520"]);
     assert_eq!(ran.code, 0, "{ran:?}");
     for words in ["$ atoll put cart 'two apples' --via n", "✓ it is there", "t ended as it says"]
     {
@@ -70,11 +70,11 @@ fn a_story_ends_as_it_says_and_leaves_nothing() {
 /// evidence stays until the story is told again.
 #[test]
 fn a_story_that_ends_otherwise() {
-    let testnet = Testnet::up(2, 34_600);
+    let testnet = Testnet::up(2, 14_600);
     let told = Told::new(&testnet);
     let get = "[[step]]\nrun = 'atoll get cart'\nexpect = { is = 'pears' }\nshows = 'pears'\n";
     let put = "[[step]]\nrun = 'atoll put cart apples'\n";
-    let ran = told.tell(&format!("{put}{get}"), &["--base-port", "34620"]);
+    let ran = told.tell(&format!("{put}{get}"), &["--base-port", "14620"]);
     assert_eq!(ran.code, 1, "{ran:?}");
     for words in ["✗ not so: pears", "it printed `apples`, not `pears`", "--name story-t"] {
         assert!(ran.stdout.contains(words), "{words}: {ran:?}");
@@ -119,7 +119,7 @@ fn a_story_that_ends_otherwise() {
 /// Ctrl-C in the middle: of a testnet of its own nothing is left, no load either; a lent one has all its nodes again.
 #[test]
 fn an_interrupted_story_mends_what_it_broke() {
-    let testnet = Testnet::up(2, 34_700);
+    let testnet = Testnet::up(2, 14_700);
     let told = Told::new(&testnet);
     let breaks = r#"
         [[step]]
@@ -138,7 +138,7 @@ fn an_interrupted_story_mends_what_it_broke() {
         run = "atoll testnet status"
         within = "30m"
     "#;
-    for place in [["--base-port", "34720"], ["--on", "dev"]] {
+    for place in [["--base-port", "14720"], ["--on", "dev"]] {
         told.write(breaks);
         let story = told.file.to_str().expect("plain path");
         let mut child = testnet
@@ -165,7 +165,7 @@ fn an_interrupted_story_mends_what_it_broke() {
 /// What is no story is refused with its line and column; what is not known says what is; a stage that does not fit says why.
 #[test]
 fn stories_that_cannot_be_told() {
-    let testnet = Testnet::up(1, 34_800);
+    let testnet = Testnet::up(1, 14_800);
     let told = Told::new(&testnet);
     let refused = |ran: Ran, words: &[&str]| {
         assert!(ran.code == 2 && ran.stdout.is_empty(), "{ran:?}");

@@ -22,7 +22,8 @@ pub struct Ran {
 }
 
 impl Testnet {
-    /// Starts so many nodes. `base_port` differs from test to test, so that they do not race for ports.
+    /// Starts so many nodes. `base_port` differs from test to test, so that they do not race for ports. It is below 32768:
+    /// from there on Linux hands out ports to clients, also that of a node that is down for a moment.
     pub fn up(nodes: u32, base_port: u16) -> Testnet {
         Testnet::up_with(nodes, base_port, &[])
     }

@@ -23,7 +23,7 @@ fn with_buckets(base_port: u16) -> Testnet {
 /// Money that changes hands while a node dies and comes back is all there, at every moment and in the end.
 #[test]
 fn no_money_is_lost_while_a_node_dies() {
-    let testnet = with_buckets(35_700);
+    let testnet = with_buckets(15_700);
     let transfers = [
         "bench",
         "transfers",
@@ -53,7 +53,7 @@ fn no_money_is_lost_while_a_node_dies() {
 /// transactions any more, for ever: it had forgotten what came long before, and nobody told the process how far the key had come.
 #[test]
 fn a_new_process_changes_an_old_key() {
-    let testnet = with_buckets(38_200);
+    let testnet = with_buckets(18_200);
     for number in 0..70 {
         testnet.ok(&["put", "busy", &number.to_string(), "--bucket", "bank"]);
     }
@@ -64,7 +64,7 @@ fn a_new_process_changes_an_old_key() {
 /// When the number of replicas rises and falls, other nodes come to be the first three owners of a key. They go on with its latest value.
 #[test]
 fn strong_keys_outlive_changes_of_the_replicas() {
-    let testnet = Testnet::up_with_partitions(5, 37_170, 64);
+    let testnet = Testnet::up_with_partitions(5, 17_170, 64);
     testnet.ok(&["bucket", "create", "bank", "--kind", "strong"]);
     let count_all = |condition: &str| {
         let lines: Vec<String> = (0..64).map(|key| format!("incr {key} {condition}")).collect();
@@ -80,7 +80,7 @@ fn strong_keys_outlive_changes_of_the_replicas() {
 /// Entries have one order, and a reader goes on after a number whose writer has died. What is no transaction is refused.
 #[test]
 fn a_log_goes_on_without_its_dead() {
-    let testnet = with_buckets(35_800);
+    let testnet = with_buckets(15_800);
     let log = |arguments: &[&str]| {
         testnet.ok(&[&["log"], arguments, &["--bucket", "logs", "-o", "plain"]].concat())
     };
@@ -110,7 +110,7 @@ fn a_log_goes_on_without_its_dead() {
 /// When the other owners were faster than the coordinator's own disk, the receipt said that it was not asked.
 #[test]
 fn a_home_with_a_slow_disk_was_asked() {
-    let testnet = Testnet::up_with_faults(3, 37_180);
+    let testnet = Testnet::up_with_faults(3, 17_180);
     testnet.ok(&["bucket", "create", "bank", "--kind", "strong"]);
     let put = || testnet.run(&["put", "ann", "1", "--bucket", "bank", "--timeout", "10s"]).stderr;
     let first = put();
@@ -148,7 +148,7 @@ fn follow(testnet: &Testnet, folder: &Path, script: &str, arguments: &[&str]) ->
 /// One leader at a time, and another one when it is gone; a file that follows a key, and is left alone when there is no value.
 #[test]
 fn leaders_and_files_follow_the_recipes() {
-    let testnet = with_buckets(36_000);
+    let testnet = with_buckets(16_000);
     testnet.ok(&["bucket", "create", "settings", "--kind", "strong"]);
     let folder = tempfile::tempdir().expect("a directory");
     let (leaders, config) = (folder.path().join("leaders"), folder.path().join("app.toml"));
@@ -188,7 +188,7 @@ fn leaders_and_files_follow_the_recipes() {
 /// Workers that share a queue as the documentation says. Whoever is killed has a successor, no job is lost, and none is done twice.
 #[test]
 fn workers_share_a_queue() {
-    let testnet = with_buckets(35_900);
+    let testnet = with_buckets(15_900);
     let folder = tempfile::tempdir().expect("a directory");
     let work = "#!/bin/sh\natoll put \"done/$1\" \"$2 by $ATOLL_LOCK_TOKEN\" --bucket logs --if-absent || [ $? = 8 ]\n";
     std::fs::write(folder.path().join("work"), work).expect("writable");

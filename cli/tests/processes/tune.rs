@@ -10,7 +10,7 @@ use crate::testnet::Testnet;
 /// the bucket when that is wished, and a bench of that setting shows what was measured beside what was expected.
 #[test]
 fn advice_is_given_applied_and_checked() {
-    let testnet = Testnet::up(3, 35_200);
+    let testnet = Testnet::up(3, 15_200);
     let load = ["bench", "run", "--for", "2s", "--warmup", "0s", "--keys", "200", "-c", "8"];
     testnet.ok(&[&load[..], &["-r", "2", "-w", "2"]].concat());
     testnet.ok(&["bucket", "create", "carts", "--kind", "register"]);

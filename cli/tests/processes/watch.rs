@@ -12,7 +12,7 @@ use crate::testnet::{Testnet, until};
 /// Dead and paused nodes, their words, the exit code, and that nobody else is blamed for them.
 #[test]
 fn status_shows_the_state_of_each_node() {
-    let testnet = Testnet::up(3, 33_100);
+    let testnet = Testnet::up(3, 13_100);
     let cells = |text: &str| -> Vec<Vec<String>> {
         text.lines().map(|line| line.split('\t').map(str::to_owned).collect()).collect()
     };
@@ -22,7 +22,7 @@ fn status_shows_the_state_of_each_node() {
             panic!("{row:?}");
         };
         let expected =
-            [&format!("n{number}"), "● ready", &format!("127.0.0.1:{}", 33_100 + number - 1), "z1"];
+            [&format!("n{number}"), "● ready", &format!("127.0.0.1:{}", 13_100 + number - 1), "z1"];
         assert_eq!([node, state, address, zone], expected);
         assert_eq!([ring, hints, epoch], ["33.3", "0", "1"], "three nodes own all alike");
         assert!(!net.contains("cut"), "{net}"); // slow it may be, where a machine is busy
@@ -52,7 +52,7 @@ fn status_shows_the_state_of_each_node() {
 /// Not on a terminal: one table after the other and no control characters, until nobody reads any more.
 #[test]
 fn status_goes_on_while_somebody_reads() {
-    let testnet = Testnet::up(1, 33_200);
+    let testnet = Testnet::up(1, 13_200);
     let mut watching = testnet
         .command(&["testnet", "status", "--watch"])
         .stdout(Stdio::piped())
@@ -74,7 +74,7 @@ fn status_goes_on_while_somebody_reads() {
 /// Without a terminal there is nothing to draw on, and it says what to use instead.
 #[test]
 fn watch_needs_a_terminal() {
-    let testnet = Testnet::up(1, 33_300);
+    let testnet = Testnet::up(1, 13_300);
     for arguments in [&["testnet", "watch"][..], &["testnet", "watch", "-o", "json"]] {
         let ran = testnet.run(arguments);
         assert_eq!(ran.code, 2, "{ran:?}");
@@ -86,7 +86,7 @@ fn watch_needs_a_terminal() {
 /// and another starts it again.
 #[test]
 fn watch_gives_the_terminal_back() {
-    let testnet = Testnet::up(2, 33_400);
+    let testnet = Testnet::up(2, 13_400);
 
     let mut typed = Terminal::open(&testnet);
     typed.sees("healthy");
@@ -120,7 +120,7 @@ fn watch_gives_the_terminal_back() {
 /// A key cuts a node off from the others, the screen shows it when they notice, and another key heals it.
 #[test]
 fn keys_cut_and_heal() {
-    let testnet = Testnet::up_with_faults(3, 33_500);
+    let testnet = Testnet::up_with_faults(3, 13_500);
     let mut watching = Terminal::open(&testnet);
     watching.sees("healthy");
     watching.types("2c");

@@ -27,7 +27,7 @@ class AgainstATestnet(unittest.TestCase):
         for name in ("ATOLL_CLUSTER", "ATOLL_TESTNET"):
             cls.environment.pop(name, None)
         cls.addClassCleanup(cls.run_atoll, "testnet", "down")
-        cls.run_atoll("testnet", "up", "--nodes", "3", "--base-port", "38000", "--allow-faults")
+        cls.run_atoll("testnet", "up", "--nodes", "3", "--base-port", "18000", "--allow-faults")
         for kind in ("counter", "set", "strong"):
             cls.run_atoll("bucket", "create", kind, "--kind", kind)
         lines = cls.run_atoll("testnet", "env").splitlines()
