@@ -16,6 +16,7 @@ fn probed(fault: Fault, probing: Probing, reads: u64) -> (Report, Probes) {
         pace: Pace::Closed(Some(8)),
         keys: 40,
         value_bytes: 100,
+        timeout: Duration::from_secs(30),
         probing: Some(probing),
         ..Run::default()
     };

@@ -18,6 +18,7 @@ fn tiny() -> Run {
         pace: Pace::Closed(Some(8)),
         keys: 40,
         value_bytes: 100,
+        timeout: Duration::from_secs(30),
         quorum: strict,
         ..Run::default()
     }

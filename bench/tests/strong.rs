@@ -18,6 +18,7 @@ fn one_key() -> Run {
         pace: Pace::Closed(Some(8)),
         keys: 1,
         value_bytes: 100,
+        timeout: Duration::from_secs(30),
         bucket: Some(SEATS.into()),
         ..Run::default()
     }

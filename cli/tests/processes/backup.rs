@@ -57,7 +57,7 @@ async fn load(testnet: &Testnet, acknowledged: Arc<AtomicU32>, stop: Arc<AtomicB
 async fn a_whole_testnet_comes_back() {
     let testnet = Arc::new(Testnet::up_with_partitions(3, 30_100, 64));
     let (_folder, backup) = place();
-    testnet.ok(&["bucket", "create", "tags", "--kind", "set"]);
+    testnet.create_bucket("tags", "set");
     testnet.ok(&["set", "add", "colours", "red", "--bucket", "tags"]);
     let (acknowledged, stop) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicBool::new(false)));
     let loading = tokio::spawn({

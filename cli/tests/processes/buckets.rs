@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::testnet::Testnet;
+use crate::testnet::{TIMEOUT, Testnet};
 
 fn json(testnet: &Testnet, arguments: &[&str]) -> Value {
     let text = testnet.ok(&[arguments, &["-o", "json"]].concat());
@@ -19,7 +19,7 @@ fn the_life_of_a_bucket() {
     let again = json(&testnet, &["bucket", "create", "carts", "--kind", "register", "--n", "2"]);
     assert_eq!((&again["changed"], &again["id"]), (&false.into(), &made["id"]));
 
-    testnet.ok(&["put", "k", "in carts", "--bucket", "carts"]);
+    testnet.ok(&["put", "k", "in carts", "--bucket", "carts", "--timeout", TIMEOUT]);
     testnet.ok(&["put", "k", "in default"]);
     assert!(testnet.ok(&["get", "k", "--bucket", "carts", "--raw"]) == "in carts");
     assert!(testnet.ok(&["get", "k", "--raw"]) == "in default");
@@ -42,9 +42,9 @@ fn the_life_of_a_bucket() {
     let read = json(&testnet, &["get", "k", "--bucket", "carts"]);
     assert_eq!(read["receipt"]["needed"], 2);
 
-    testnet.ok(&["del", "k", "--bucket", "carts"]);
+    testnet.ok(&["del", "k", "--bucket", "carts", "--timeout", TIMEOUT]);
     assert_eq!(testnet.run(&["get", "k", "--bucket", "carts"]).code, 3);
-    testnet.ok(&["put", "k", "again", "--bucket", "carts"]);
+    testnet.ok(&["put", "k", "again", "--bucket", "carts", "--timeout", TIMEOUT]);
     let asks = testnet.run(&["bucket", "drop", "carts"]);
     assert!(asks.code == 2 && asks.stderr.contains("--yes"), "{asks:?}");
     testnet.ok(&["bucket", "drop", "carts", "--yes"]);

@@ -10,7 +10,7 @@ use std::{
 
 use serde_json::Value;
 
-use crate::testnet::{Ran, edit, until};
+use crate::testnet::{Ran, TIMEOUT, edit, until};
 
 /// From its credentials to a renewed certificate, with three nodes that are never restarted.
 #[test]
@@ -24,7 +24,7 @@ fn a_cluster_of_ones_own() {
     let (operator, client) = (site.profile("prod", "operator"), site.profile("prod", "client"));
     until("all nodes are up", || site.run(&["status", "--cluster", &operator]).code == 0);
 
-    site.ok(&["put", "greeting", "hello", "-w", "all", "--cluster", &client]);
+    site.ok(&["put", "greeting", "hello", "-w", "all", "--timeout", TIMEOUT, "--cluster", &client]);
     let got = site.ok(&["get", "greeting", "-r", "all", "--cluster", &client]);
     assert!(got.contains("hello"), "{got}");
 
@@ -58,7 +58,7 @@ fn a_cluster_of_ones_own() {
         let status = site.run(&["status", "--cluster", &client]);
         status.code == 0 && status.stdout.contains("certificate not renewed")
     });
-    site.ok(&["put", "greeting", "again", "-w", "all", "--cluster", &client]);
+    site.ok(&["put", "greeting", "again", "-w", "all", "--timeout", TIMEOUT, "--cluster", &client]);
 
     for mut host in hosts {
         let ended = host.process.try_wait().expect("ours");
@@ -88,7 +88,15 @@ fn certificates_that_are_admitted() {
     let days = ["--role", "operator", "--days", "9"];
     let arguments = ["cluster", "client-cert", &prod, "--name", "bob", "--out", &bob];
     site.ok(&[&arguments[..], &days].concat());
-    site.ok(&["put", "k", "of alice", "--cluster", &site.profile("prod", "alice")]);
+    site.ok(&[
+        "put",
+        "k",
+        "of alice",
+        "--timeout",
+        TIMEOUT,
+        "--cluster",
+        &site.profile("prod", "alice"),
+    ]);
     let bob = format!("{bob}/profile.toml");
     assert!(site.ok(&["get", "k", "--cluster", &bob]).contains("of alice"));
     let status = site.run(&["status", "--cluster", &bob]);
@@ -117,7 +125,7 @@ fn a_cluster_outlives_its_first_nodes() {
     let mut host = site.start("prod", 1);
     let (operator, client) = (site.profile("prod", "operator"), site.profile("prod", "client"));
     until("n1 is up", || site.run(&["status", "--cluster", &operator]).code == 0);
-    site.ok(&["put", "k", "kept", "--cluster", &operator]);
+    site.ok(&["put", "k", "kept", "--timeout", TIMEOUT, "--cluster", &operator]);
 
     let prod = site.at("prod");
     for (host, address) in [("host2", &late), ("host3", &second)] {
@@ -169,7 +177,7 @@ fn a_node_moves_to_another_address() {
     let mut hosts: Vec<Host> = (1..=3).map(|node| site.start("prod", node)).collect();
     let operator = site.profile("prod", "operator");
     until("all nodes are up", || site.run(&["status", "--cluster", &operator]).code == 0);
-    site.ok(&["put", "k", "kept", "-w", "all", "--cluster", &operator]);
+    site.ok(&["put", "k", "kept", "-w", "all", "--timeout", TIMEOUT, "--cluster", &operator]);
     let readdress = ["cluster", "readdress", "n2", &moved, "--yes", "--cluster", &operator];
     let refused = site.run(&readdress);
     assert!(refused.code == 2 && refused.stderr.contains("stop n2"), "{refused:?}");

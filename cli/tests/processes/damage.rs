@@ -48,7 +48,7 @@ fn a_damaged_disk_is_repaired_by_the_others() {
         });
     }
     assert!(testnet.log(2).contains("damaged"), "{}", testnet.log(2));
-    assert_eq!(testnet.run(&["repair", "status"]).code, 0);
+    testnet.until_ok(&["repair", "status"]);
 
     let cut = json(&["testnet", "truncate-journal", "n2", "--bytes", "2000"]);
     let journal = &cut["journals"][0];

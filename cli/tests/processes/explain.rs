@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::testnet::Testnet;
+use crate::testnet::{Testnet, until};
 
 fn json(text: &str) -> Value {
     serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text}"))
@@ -54,7 +54,7 @@ fn a_request_is_explained_and_then_traced() {
         let replicas = explained["replicas"].as_array().expect("a list");
         replicas.iter().any(|it| it["node"] == owners[2] && it["state"] == "down")
     };
-    while !is_down(&json(&testnet.ok(&asked))) {} // until its silence is noticed
+    until("its silence is noticed", || is_down(&json(&testnet.ok(&asked))));
     let strict = ["explain", "k", "--strict", "--via", owners[0], "-o", "json"];
     let explained = json(&testnet.ok(&strict));
     assert_eq!(explained["may_fail"]["read"], 0, "{explained}");

@@ -8,7 +8,7 @@ use std::{
 
 use serde_json::Value;
 
-use crate::testnet::{Testnet, until};
+use crate::testnet::{TIMEOUT, Testnet, until};
 
 /// A node that was started by the script of its folder. It is killed at the end.
 struct Host(Child);
@@ -61,7 +61,17 @@ fn the_same_cluster_elsewhere() {
     until("nobody starts for the first time again", || {
         (1..=3).all(|node| !folder(node).join("first-start").exists())
     });
-    testnet.ok(&["put", "greeting", "hello", "-w", "all", "--cluster", operator]);
+    testnet.ok(&[
+        "put",
+        "greeting",
+        "hello",
+        "-w",
+        "all",
+        "--timeout",
+        TIMEOUT,
+        "--cluster",
+        operator,
+    ]);
 
     hosts.clear();
     hosts.extend((1..=3).map(|node| Host::start(&folder(node))));

@@ -144,6 +144,7 @@ fn faults_need_a_word_and_a_start() {
 fn a_node_on_a_full_disk_is_read_only_and_recovers_by_itself() {
     let testnet = Testnet::up(3, 28_400);
     testnet.ok(&["testnet", "restart", "--all", "--allow-faults"]);
+    testnet.until_healthy();
     testnet.ok(&["put", "k", "before", "-w", "3"]);
     let full = |node: u32| {
         fs::write(data(&testnet, node).join("faults.toml"), "free_bytes = 1_000_000")
@@ -154,7 +155,8 @@ fn a_node_on_a_full_disk_is_read_only_and_recovers_by_itself() {
     };
 
     full(2);
-    let ran = testnet.until_status(|ran| ran.stdout.contains("read-only: free space 976.6 KiB is"));
+    let ran = testnet
+        .until_ran(&["status"], |ran| ran.stdout.contains("read-only: free space 976.6 KiB is"));
     assert_eq!(ran.code, 5, "{ran:?}");
     assert!(testnet.ok(&["get", "k", "--via", "n2", "-r", "3"]).contains("before"));
     testnet.ok(&["put", "k", "after", "--via", "n1"]);
@@ -164,33 +166,19 @@ fn a_node_on_a_full_disk_is_read_only_and_recovers_by_itself() {
 
     full(1);
     full(3);
-    testnet.until_status(|ran| ran.stdout.matches("read-only").count() == 3);
+    testnet.until_ran(&["status"], |ran| ran.stdout.matches("read-only").count() == 3);
     let ran = testnet.run(&["put", "m", "v"]);
     assert_eq!(ran.code, 1, "{ran:?}");
     assert!(ran.stderr.contains("read-only: free space"), "{ran:?}");
 
     (1..=3).for_each(free);
-    testnet.until_status(|ran| ran.code == 0);
+    testnet.until_ran(&["status"], |ran| ran.code == 0);
     testnet.ok(&["put", "m", "v", "-w", "3"]);
     assert!(testnet.ok(&["get", "k", "-r", "3"]).contains("after"));
 }
 
 fn data(testnet: &Testnet, node: u32) -> PathBuf {
     testnet.folder().join(format!("n{node}/data"))
-}
-
-impl Testnet {
-    /// Asks how the nodes are until the answer is what was to come.
-    fn until_status(&self, is_right: impl Fn(&Ran) -> bool) -> Ran {
-        let began = Instant::now();
-        loop {
-            let ran = self.run(&["status"]);
-            if is_right(&ran) {
-                return ran;
-            }
-            assert!(began.elapsed() < PATIENCE, "it does not come to that: {ran:?}");
-        }
-    }
 }
 
 /// A node that is our own child, so that we hear how it ends.

@@ -43,6 +43,7 @@ fn three_to_four_and_back() {
     // it is a testnet like any other: stopped and started with who is left, and its number is not given again
     testnet.ok(&["testnet", "down"]);
     testnet.ok(&["testnet", "up"]);
+    testnet.until_healthy();
     all_are_there("quorum");
     let added = testnet.ok(&["testnet", "add", "-o", "plain"]);
     assert!(added.starts_with("n5\t"), "{added}");
@@ -100,6 +101,7 @@ fn a_testnet_whose_nodes_the_ring_let_go() {
         status.code == 0 && left == ["n2", "n3", "n4"]
     });
     testnet.ok(&["testnet", "restart", "all"]);
+    testnet.until_healthy();
     assert_eq!(testnet.ok(&["get", "k", "--raw", "-r", "all"]), "kept");
     let gone = testnet.run(&["testnet", "start", "n1"]);
     assert!(gone.code == 2 && gone.stderr.contains("it has n2, n3, n4"), "{gone:?}");

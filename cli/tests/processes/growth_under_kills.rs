@@ -18,6 +18,7 @@ use crate::testnet::{Testnet, until};
 fn a_source_and_a_target_are_killed_while_a_node_comes() {
     let testnet = Testnet::up_with_partitions(3, 26_800, 64);
     testnet.ok(&["testnet", "restart", "--all", "--allow-faults"]);
+    testnet.until_healthy();
     let folder = tempfile::tempdir().expect("a directory");
     let history = folder.path().join("run.jsonl");
     let history = history.to_str().expect("plain path");
@@ -48,7 +49,8 @@ fn a_source_and_a_target_are_killed_while_a_node_comes() {
     assert_eq!(load.0.wait().expect("our child").code(), Some(130), "interrupted, as it was told");
 
     let status: Value =
-        serde_json::from_str(&testnet.ok(&["cluster", "status", "-o", "json"])).expect("JSON");
+        serde_json::from_str(&testnet.until_ok(&["cluster", "status", "-o", "json"]))
+            .expect("JSON");
     let of_n4 = &status["members"][3];
     assert_eq!((of_n4["node"].as_str(), of_n4["state"].as_str()), (Some("n4"), Some("active")));
     let verdict: Value =

@@ -94,7 +94,7 @@ fn siblings_have_urls() {
 fn operations_count_once() {
     let testnet = Testnet::up(3, 17_020);
     for kind in ["counter", "set", "flag", "max", "map"] {
-        testnet.ok(&["bucket", "create", kind, "--kind", kind]);
+        testnet.create_bucket(kind, kind);
     }
     let door = Door::of(&testnet);
     let read = |kind: &str| door.get(&format!("/v1/buckets/{kind}/keys/a")).is(200).json();
@@ -152,7 +152,7 @@ fn operations_count_once() {
 #[test]
 fn strong_keys_have_conditions() {
     let testnet = Testnet::up(3, 17_030);
-    testnet.ok(&["bucket", "create", "seats", "--kind", "strong"]);
+    testnet.create_bucket("seats", "strong");
     let door = Door::of(&testnet);
     let path = "/v1/buckets/seats/keys/12A";
     let absent = [("If-None-Match", "*")];
@@ -190,7 +190,7 @@ fn strong_keys_have_conditions() {
 #[test]
 fn a_revoked_token_hears_no_more_events() {
     let testnet = Testnet::up(1, 17_110);
-    testnet.ok(&["bucket", "create", "seats", "--kind", "strong"]);
+    testnet.create_bucket("seats", "strong");
     let door = Door::of(&testnet);
     let reader = door.reader(&testnet);
     let mut stream = reader.send("GET", "/v1/buckets/seats/watch/a", &[], b"");
@@ -208,7 +208,7 @@ fn a_revoked_token_hears_no_more_events() {
 #[test]
 fn keys_that_cannot_be_are_not_watched() {
     let testnet = Testnet::up(1, 17_120);
-    testnet.ok(&["bucket", "create", "seats", "--kind", "strong"]);
+    testnet.create_bucket("seats", "strong");
     let door = Door::of(&testnet);
     for key in [String::new(), "a".repeat(5000)] {
         door.ask("HEAD", &format!("/v1/buckets/seats/watch/{key}"), &[], b"").is(400);
@@ -230,7 +230,7 @@ fn only_what_has_a_tag_is_cached() {
 #[test]
 fn old_keys_take_numbered_changes() {
     let testnet = Testnet::up(1, 17_140);
-    testnet.ok(&["bucket", "create", "bank", "--kind", "strong"]);
+    testnet.create_bucket("bank", "strong");
     let door = Door::of(&testnet);
     let transact = |number: &str, changes: &Value| {
         let body = json!({"changes": changes}).to_string();
@@ -260,7 +260,7 @@ fn old_keys_take_numbered_changes() {
 #[test]
 fn no_older_token_passes_a_fence() {
     let testnet = Testnet::up(1, 17_150);
-    testnet.ok(&["bucket", "create", "wiki", "--kind", "strong"]);
+    testnet.create_bucket("wiki", "strong");
     let door = Door::of(&testnet);
     let with = |token: u64| format!("/v1/buckets/wiki/keys/page?token={token}");
     door.get(&with(5)).problem(404, "no value");
@@ -518,7 +518,10 @@ impl Door {
         let curl = std::fs::read_to_string(env["curl"].as_str().expect("a file")).expect("there");
         let token = curl.split_once("Bearer ").expect("a token").1.trim_end_matches(['"', '\n']);
         let address = env["http"].as_str().and_then(|url| url.strip_prefix("http://"));
-        Door { address: address.expect("a URL").to_owned(), token: token.to_owned() }
+        let door = Door { address: address.expect("a URL").to_owned(), token: token.to_owned() };
+        // it started before the default bucket got its timeout, and caches buckets for a minute
+        until("the door has read the buckets again", || door.get("/v1/buckets").status == 200);
+        door
     }
 
     fn get(&self, path: &str) -> Answer {

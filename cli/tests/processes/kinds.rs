@@ -12,7 +12,7 @@ use atoll_client::{
 };
 use futures_util::future::join_all;
 
-use crate::testnet::Testnet;
+use crate::testnet::{TIMEOUT, Testnet};
 
 fn in_bucket(name: &str) -> Options {
     let timeout = Duration::from_secs(10);
@@ -25,7 +25,7 @@ fn in_bucket(name: &str) -> Options {
 #[tokio::test]
 async fn a_thousand_increments_count_a_thousand() {
     let testnet = Testnet::up(3, 25_100);
-    testnet.ok(&["bucket", "create", "visits", "--kind", "counter"]);
+    testnet.create_bucket("visits", "counter");
     let (clients, each) = (8, 125);
     let done = AtomicBool::new(false);
     let counting = join_all((0..clients).map(|_| async {
@@ -88,7 +88,7 @@ async fn count(session: &mut Session<'_>, by: i64) {
 #[tokio::test]
 async fn a_session_never_reads_backwards() {
     let testnet = Testnet::up(3, 25_200);
-    testnet.ok(&["bucket", "create", "tags", "--kind", "set"]);
+    testnet.create_bucket("tags", "set");
     let client = testnet.client().await;
     let one = Some(Level::Count(1));
     let one = QuorumRequest { r: one, w: one, ..QuorumRequest::default() };
@@ -120,7 +120,7 @@ async fn a_session_never_reads_backwards() {
 #[tokio::test]
 async fn the_wrong_kind_is_named() {
     let testnet = Testnet::up(1, 25_300);
-    testnet.ok(&["bucket", "create", "tags", "--kind", "set", "--n", "1"]);
+    testnet.ok(&["bucket", "create", "tags", "--kind", "set", "--n", "1", "--timeout", TIMEOUT]);
     let refused = testnet.run(&["counter", "incr", "k", "--bucket", "tags"]);
     assert_eq!(refused.code, 2, "{refused:?}");
     assert!(refused.stderr.contains("`set`"), "{refused:?}");
@@ -140,7 +140,7 @@ async fn the_wrong_kind_is_named() {
 #[tokio::test]
 async fn counting_needs_nothing_of_this_machine() {
     let testnet = Testnet::up(3, 25_400);
-    testnet.ok(&["bucket", "create", "visits", "--kind", "counter"]);
+    testnet.create_bucket("visits", "counter");
     let profile = testnet.folder().join("profile.toml");
     let profile = profile.to_str().expect("a name in UTF-8");
     let homes = tempfile::tempdir().expect("a directory");

@@ -10,7 +10,7 @@ use crate::testnet::{Ran, Testnet, until};
 fn a_partition_is_seen_and_heals() {
     let testnet = Testnet::up_with_faults(3, 31_000);
     let put = |via: &str| {
-        let strict = ["put", "k", "v", "--blind", "--strict", "--timeout", "2s", "--via", via];
+        let strict = ["put", "k", "v", "--blind", "--strict", "--via", via];
         testnet.run(&strict).code
     };
     assert_eq!((put("n1"), put("n2")), (0, 0));

@@ -25,7 +25,7 @@ fn a_load_meets_faults_and_leaves_none() {
     assert_eq!((&kill["what"], &kill["to_s"]), (&"kill n3".into(), &Value::Null));
     let looked = partition["agreement"]["looked"].as_u64().expect("the partition was over");
     assert!(looked > 0 && kill["agreement"].is_null());
-    testnet.ok(&["testnet", "status"]);
+    testnet.until_healthy();
     assert_eq!(listed(&testnet), before);
 
     let load = ["bench", "run", "--for", "6s", "--warmup", "100ms", "--keys", "100"];
@@ -49,6 +49,7 @@ fn a_load_meets_faults_and_leaves_none() {
 /// Faults follow the wall clock. If the nodes or their disk stall for as long as the partition lasts, no write is acknowledged in it, and the report
 /// rightly has no agreement. A stall at the end leaves out the kill.
 fn partition_then_kill(testnet: &Testnet, lasts_s: u32) -> Option<Value> {
+    testnet.until_healthy(); // an earlier attempt has restarted n3
     let length = format!("{}s", 4 * lasts_s);
     let partition = format!("at 500ms partition n1 n2,n3 for {lasts_s}s");
     let kill = format!("at {}s kill n3", 3 * lasts_s);
@@ -74,7 +75,7 @@ fn some_faults_must_be_allowed() {
     assert_eq!(refused.code, 2, "{refused:?}");
     assert!(refused.stderr.contains("--allow-faults"), "{}", refused.stderr);
     testnet.ok(&[&load[..], &["at 100ms pause n1 for 200ms"]].concat());
-    testnet.ok(&["testnet", "status"]);
+    testnet.until_healthy();
 }
 
 /// After `eval "$(atoll testnet env)"` every fault was refused: the path of the profile was taken for the name of a testnet.
@@ -96,6 +97,8 @@ fn a_load_that_fails_to_its_end_is_no_success() {
     let all = testnet.run(&[&load[..], &["--fault", "at 1s kill all"]].concat());
     assert_eq!(all.code, 5, "{all:?}");
     assert!(all.stderr.contains("nothing succeeded in the last"), "{all:?}");
+
+    testnet.until_healthy();
 
     // one owner is left: it answers reads, and no write can have its two acknowledgements
     let strict = ["-r", "1", "-w", "2", "--strict", "--fault", "at 1s kill n1,n2"];

@@ -9,7 +9,7 @@ use crate::testnet::{Testnet, until};
 
 fn with_locks(base_port: u16) -> Testnet {
     let testnet = Testnet::up(3, base_port);
-    testnet.ok(&["bucket", "create", "locks", "--kind", "strong"]);
+    testnet.create_bucket("locks", "strong");
     testnet
 }
 

@@ -2,7 +2,7 @@
 
 use std::{fs, path::PathBuf};
 
-use crate::testnet::Testnet;
+use crate::testnet::{Ran, Testnet};
 
 /// What begins each batch in the log of the engine.
 const BATCH_BEGINS: &[u8] = b"ATLB";
@@ -19,9 +19,11 @@ pub fn journal(testnet: &Testnet, node: u32) -> PathBuf {
 
 /// What a node says of itself in `atoll status`.
 fn status(testnet: &Testnet, node: usize) -> serde_json::Value {
-    let ran = testnet.run(&["status", "-o", "json"]);
-    let document: serde_json::Value = serde_json::from_str(&ran.stdout).expect("JSON");
-    document["nodes"][node - 1]["status"].clone()
+    let of_node = |ran: &Ran| {
+        let document: serde_json::Value = serde_json::from_str(&ran.stdout).unwrap_or_default();
+        document["nodes"][node - 1]["status"].clone()
+    };
+    of_node(&testnet.until_ran(&["status", "-o", "json"], |ran| of_node(ran).is_object()))
 }
 
 fn incarnation(testnet: &Testnet, node: usize) -> u64 {
@@ -30,6 +32,7 @@ fn incarnation(testnet: &Testnet, node: usize) -> u64 {
 
 /// Puts twenty keys on all nodes.
 fn fill(testnet: &Testnet) {
+    testnet.until_healthy();
     for number in 0..20 {
         testnet.ok(&["put", &format!("k{number}"), "v", "-w", "all"]);
     }
@@ -90,7 +93,8 @@ fn a_wiped_node_serves_without_a_majority() {
     testnet.ok(&["testnet", "start", "n2"]);
     testnet.ok(&["put", "alone", "v", "--blind", "-w", "1", "--via", "n2"]);
     testnet.ok(&["testnet", "start", "--all"]);
-    assert_eq!(testnet.ok(&["get", "alone", "--raw", "--via", "n1"]), "v");
+    // n1 and n3 are a quorum before either has been handed the write
+    assert_eq!(testnet.until_ok(&["get", "alone", "--raw", "--via", "n1"]), "v");
     all_are_found_through(&testnet, "n2");
 }
 

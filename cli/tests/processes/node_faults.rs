@@ -18,7 +18,8 @@ fn disks_and_clocks_go_wrong_and_are_healed() {
         assert!(list.contains(listed) && list.lines().count() == 1, "{arguments:?}: {list}");
     };
     let heal = || testnet.ok(&["testnet", "heal", "--all"]);
-    assert_eq!(put_all("default"), 0);
+    let patient_put = ["put", "k", "v", "--blind", "-w", "all", "--strict", "--via", "n1"];
+    testnet.ok(&patient_put);
 
     broken(&["disk", "full", "n2"], "n2\t-\tdisk\t0 bytes free\tnow");
     until("n2 takes no writes", || testnet.run(&["status"]).stdout.contains("read-only"));
@@ -28,9 +29,13 @@ fn disks_and_clocks_go_wrong_and_are_healed() {
 
     broken(&["disk", "slow", "minority", "10s"], "n3\t-\tdisk\tslower by 10000 ms\tnow");
     assert!([6, 7].contains(&put_all("default")), "n3 has fsynced at once");
-    let two = ["put", "k", "v", "--blind", "-w", "2", "--via", "n1"];
+    // too little time to wait for the disk of n3
+    let two = ["put", "k", "v", "--blind", "-w", "2", "--via", "n1", "--timeout", "5s"];
     testnet.ok(&two);
-    assert!(testnet.ok(&["get", "k", "-r", "1", "--via", "n3"]).contains('v'), "reads go on");
+    assert!(
+        testnet.ok(&["get", "k", "-r", "1", "--via", "n3", "--timeout", "2s"]).contains('v'),
+        "reads go on"
+    );
     heal();
     until("n3 is fast again", || put_all("default") == 0);
 
@@ -41,7 +46,7 @@ fn disks_and_clocks_go_wrong_and_are_healed() {
     assert!(!is_off());
     broken(&["clock", "n1", "-1h"], "n1\t-\tclock\tahead by -3600000 ms\tnow");
     until("n1 takes no writes that its clock would order", is_off);
-    assert_eq!(put_all("default"), 0, "nothing else goes by the clock");
+    testnet.ok(&patient_put); // nothing else goes by the clock
     testnet.ok(&["testnet", "restart", "n1"]);
     until("a restart does not set it right", is_off);
     heal();

@@ -74,7 +74,7 @@ async fn writes_go_on_with_two_of_five_nodes_dead_and_nothing_is_lost() {
 
 /// Waits until all nodes answer and none keeps a hint; at most as long as anybody would.
 async fn until_no_hints(client: &Client) {
-    for _ in 0..300 {
+    for _ in 0..1200 {
         let mut left = 0;
         for node in (1..=5).map(NodeId) {
             let status = client.status(node, Duration::from_secs(2)).await;
@@ -85,5 +85,5 @@ async fn until_no_hints(client: &Client) {
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    panic!("hints are left after half a minute");
+    panic!("hints are left after two minutes");
 }

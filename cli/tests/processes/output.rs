@@ -25,7 +25,7 @@ fn into_full_disk(mut command: Command) -> (Option<i32>, String) {
 fn output_that_cannot_be_written_is_an_error() {
     let testnet = Testnet::up(1, 21_100);
     testnet.ok(&["put", "k", "a value without a line end"]);
-    testnet.ok(&["bucket", "create", "counters", "--kind", "counter"]);
+    testnet.create_bucket("counters", "counter");
     let cases: &[&[&str]] = &[
         &["--help"],
         &["put", "--help"],

@@ -214,7 +214,7 @@ impl Door {
     /// Database 0 is the default. The others are buckets of these kinds, named after them.
     fn open(testnet: &Testnet, kinds: &[&str]) -> Door {
         for kind in kinds {
-            testnet.ok(&["bucket", "create", kind, "--kind", kind]);
+            testnet.create_bucket(kind, kind);
         }
         let name = rand::random::<u64>().to_string();
         let token = token(testnet, &[&name, "--may", "manage", "--use", "timeout 30s"]);

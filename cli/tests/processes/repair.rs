@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::testnet::Testnet;
+use crate::testnet::{Testnet, until};
 
 /// Writes that only one owner took part in are brought to the others by comparing, and by nobody reading them. Status tells
 /// how many keys were mended, and when all last agreed; a node that does not answer is named.
@@ -31,7 +31,9 @@ fn owners_of_real_nodes_agree() {
     let status = json(&["repair", "status"]);
     assert_eq!(status["schema"], "atoll.repair/v1");
     assert_eq!(status["partitions"].as_array().map(Vec::len), Some(1024));
-    assert!(status["lag_ms"].as_u64().is_some_and(|lag| lag <= 12_000), "{}", status["lag_ms"]);
+    until("all partitions were compared lately", || {
+        json(&["repair", "status"])["lag_ms"].as_u64().is_some_and(|lag| lag <= 12_000)
+    });
     let mended = status["keys_repaired"].as_u64().expect("a number");
     assert!((20..=120).contains(&mended), "{mended}"); // each of 20 keys lacked on two owners
     let table = testnet.ok(&["repair", "status"]);

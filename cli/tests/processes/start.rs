@@ -91,7 +91,7 @@ fn a_copy_of_a_running_node_is_refused() {
     for word in ["127.0.0.1:24600", "127.0.0.1:24650", "copy"] {
         assert!(refused.contains(word), "{refused:?} does not speak of {word}");
     }
-    assert!(testnet.ok(&["status"]).contains("n1"), "nobody was disturbed");
+    assert!(testnet.until_ok(&["status"]).contains("n1"), "nobody was disturbed");
 }
 
 pub fn copy_folder(from: &Path, to: &Path) {

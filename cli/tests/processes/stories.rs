@@ -11,7 +11,7 @@ use atoll_check::{Event, Levels, Reply, What, write_event};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::testnet::{Ran, Testnet, until};
+use crate::testnet::{Ran, Testnet};
 
 const SMALL: &str = "title = 'a test'\n[testnet]\nnodes = 2\nreplicas = 2\npartitions = 16\n";
 
@@ -31,7 +31,7 @@ fn a_story_ends_as_it_says_and_leaves_nothing() {
         as = "clients"
         [[step]]
         say = "It is put through $first."
-        run = "atoll put cart 'two apples' --via $first"
+        run = "atoll put cart 'two apples' --via $first --timeout 10s"
         shows = "it is stored"
         [[step]]
         run = "atoll testnet status -o json"
@@ -73,7 +73,7 @@ fn a_story_that_ends_otherwise() {
     let testnet = Testnet::up(2, 14_600);
     let told = Told::new(&testnet);
     let get = "[[step]]\nrun = 'atoll get cart'\nexpect = { is = 'pears' }\nshows = 'pears'\n";
-    let put = "[[step]]\nrun = 'atoll put cart apples'\n";
+    let put = "[[step]]\nrun = 'atoll put cart apples --timeout 10s'\n";
     let ran = told.tell(&format!("{put}{get}"), &["--base-port", "14620"]);
     assert_eq!(ran.code, 1, "{ran:?}");
     for words in ["✗ not so: pears", "it printed `apples`, not `pears`", "--name story-t"] {
@@ -158,7 +158,7 @@ fn an_interrupted_story_mends_what_it_broke() {
         assert_eq!(child.wait().expect("it ended").code(), Some(130), "{rest:?}");
         assert!(own.iter().all(|pid| !Path::new(&format!("/proc/{pid}")).exists()), "{own:?}");
         told.nothing_is_left();
-        until("all nodes are well", || testnet.run(&["testnet", "status"]).code == 0);
+        testnet.until_healthy();
     }
 }
 

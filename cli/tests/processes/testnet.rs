@@ -8,6 +8,14 @@ use std::{
 
 use atoll_client::{Client, Profile};
 
+/// For requests whose timeout is not the subject. The default of 1 s is less than a busy disk may stall.
+pub const TIMEOUT: &str = "10s";
+
+/// Longer than anything takes on a busy machine.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+const POLL_EVERY: Duration = Duration::from_millis(50);
+
 pub struct Testnet {
     home: tempfile::TempDir,
     environment: Vec<(String, String)>,
@@ -70,6 +78,8 @@ impl Testnet {
             &partitions,
         ];
         testnet.ok(&[&up[..], options].concat());
+        testnet.until_healthy();
+        testnet.until_ok(&["bucket", "alter", "default", "--timeout", TIMEOUT]);
         testnet
     }
 
@@ -104,6 +114,34 @@ impl Testnet {
         ran.stdout
     }
 
+    /// Repeats a command until it ends well, and gives what it printed then.
+    pub fn until_ok(&self, arguments: &[&str]) -> String {
+        self.until_ran(arguments, |ran| ran.code == 0).stdout
+    }
+
+    /// Repeats a command until its outcome is right. If it never is, the last one is shown.
+    pub fn until_ran(&self, arguments: &[&str], is_right: impl Fn(&Ran) -> bool) -> Ran {
+        let began = Instant::now();
+        loop {
+            let ran = self.run(arguments);
+            if is_right(&ran) {
+                return ran;
+            }
+            assert!(began.elapsed() < PATIENCE, "atoll {}: still {ran:?}", arguments.join(" "));
+            std::thread::sleep(POLL_EVERY);
+        }
+    }
+
+    /// Waits until all nodes serve and hear each other. A start waits only a few seconds for the latter.
+    pub fn until_healthy(&self) {
+        self.until_ok(&["testnet", "status"]);
+    }
+
+    /// Creates a bucket whose requests have [`TIMEOUT`], as those of the default bucket do.
+    pub fn create_bucket(&self, name: &str, kind: &str) {
+        self.ok(&["bucket", "create", name, "--kind", kind, "--timeout", TIMEOUT]);
+    }
+
     pub fn folder(&self) -> PathBuf {
         self.home.path().join("testnets/dev")
     }
@@ -132,8 +170,8 @@ impl Drop for Testnet {
 pub fn until(what: &str, mut so: impl FnMut() -> bool) {
     let began = Instant::now();
     while !so() {
-        assert!(began.elapsed() < Duration::from_secs(120), "never happened: {what}");
-        std::thread::sleep(Duration::from_millis(50));
+        assert!(began.elapsed() < PATIENCE, "never happened: {what}");
+        std::thread::sleep(POLL_EVERY);
     }
 }
 

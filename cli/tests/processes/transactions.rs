@@ -15,7 +15,7 @@ use crate::testnet::{Testnet, until};
 fn with_buckets(base_port: u16) -> Testnet {
     let testnet = Testnet::up(3, base_port);
     for name in ["bank", "locks", "logs"] {
-        testnet.ok(&["bucket", "create", name, "--kind", "strong"]);
+        testnet.create_bucket(name, "strong");
     }
     testnet
 }
@@ -58,6 +58,7 @@ fn a_new_process_changes_an_old_key() {
         testnet.ok(&["put", "busy", &number.to_string(), "--bucket", "bank"]);
     }
     testnet.ok(&["testnet", "restart", "all"]);
+    testnet.until_healthy();
     testnet.ok(&["tx", "--bucket", "bank", "-e", "put new 1", "-e", "put busy 70"]);
 }
 
@@ -65,7 +66,7 @@ fn a_new_process_changes_an_old_key() {
 #[test]
 fn strong_keys_outlive_changes_of_the_replicas() {
     let testnet = Testnet::up_with_partitions(5, 17_170, 64);
-    testnet.ok(&["bucket", "create", "bank", "--kind", "strong"]);
+    testnet.create_bucket("bank", "strong");
     let count_all = |condition: &str| {
         let lines: Vec<String> = (0..64).map(|key| format!("incr {key} {condition}")).collect();
         testnet.ok(&["tx", "--bucket", "bank", "--timeout", "30s", "-e", &lines.join("\n")]);
@@ -111,7 +112,7 @@ fn a_log_goes_on_without_its_dead() {
 #[test]
 fn a_home_with_a_slow_disk_was_asked() {
     let testnet = Testnet::up_with_faults(3, 17_180);
-    testnet.ok(&["bucket", "create", "bank", "--kind", "strong"]);
+    testnet.create_bucket("bank", "strong");
     let put = || testnet.run(&["put", "ann", "1", "--bucket", "bank", "--timeout", "10s"]).stderr;
     let first = put();
     let home = first.lines().find_map(|line| line.split_once(" coordinated")).expect("a receipt").0;
@@ -149,7 +150,7 @@ fn follow(testnet: &Testnet, folder: &Path, script: &str, arguments: &[&str]) ->
 #[test]
 fn leaders_and_files_follow_the_recipes() {
     let testnet = with_buckets(16_000);
-    testnet.ok(&["bucket", "create", "settings", "--kind", "strong"]);
+    testnet.create_bucket("settings", "strong");
     let folder = tempfile::tempdir().expect("a directory");
     let (leaders, config) = (folder.path().join("leaders"), folder.path().join("app.toml"));
     std::fs::write(folder.path().join("lead"), "echo $1 >> leaders; exec sleep 1000")

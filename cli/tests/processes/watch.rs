@@ -16,7 +16,11 @@ fn status_shows_the_state_of_each_node() {
     let cells = |text: &str| -> Vec<Vec<String>> {
         text.lines().map(|line| line.split('\t').map(str::to_owned).collect()).collect()
     };
-    let all = cells(&testnet.ok(&["testnet", "status", "-o", "plain"]));
+    // the put of `testnet up` leaves a hint if an owner is slow
+    let settled = testnet.until_ran(&["testnet", "status", "-o", "plain"], |ran| {
+        ran.code == 0 && cells(&ran.stdout).iter().all(|row| row[6] == "0")
+    });
+    let all = cells(&settled.stdout);
     for (number, row) in (1..).zip(&all) {
         let [node, state, address, zone, ring, _, hints, _, net, epoch, ..] = row.as_slice() else {
             panic!("{row:?}");

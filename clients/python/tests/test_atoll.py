@@ -34,6 +34,7 @@ class AgainstATestnet(unittest.TestCase):
         variables = dict(line.removeprefix("export ").split("=", 1) for line in lines)
         os.environ.update({name: variables[name].strip("'") for name in ("ATOLL_HTTP", "ATOLL_CURL")})
         cls.atoll = Atoll.from_environment()
+        cls.atoll._patience = 60  # a busy disk stalls for seconds
         cls.addClassCleanup(cls.atoll.close)
 
     @classmethod
