@@ -147,6 +147,21 @@ fn an_increment_harms_no_other_value() {
     ann.check(&[("KEYS s", "*0"), ("INCR s", ":1"), ("TTL s", ":-1")]);
 }
 
+/// A hash that had once had a thousand names took no new one.
+#[test]
+fn removed_names_make_room() {
+    let testnet = Testnet::up_with_partitions(1, 39_645, 16);
+    let door = Door::open(&testnet, &[]);
+    let pairs: String = (0..1000).map(|number| format!(" {number} v")).collect();
+    door.client().check(&[
+        (&format!("HSET h{pairs}"), ":1000"),
+        ("HDEL h 0 1", ":2"),
+        ("HSET h a w", ":1"),
+        ("HSET h b w 2 w", ":1"),
+        ("HMGET h 0 2 3 a b", "*5 $-1 w v w w"),
+    ]);
+}
+
 /// Each page is asked for on a new connection, as a pool may do it.
 #[test]
 fn a_scan_has_every_key_once() {

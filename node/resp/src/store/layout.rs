@@ -16,6 +16,10 @@
 //! **Generations.** A write to an expired key removes the old fields and, in the same operation, writes a field with another
 //! name: `n1` after `n`, then `n` again. Resetting `n` and counting there would lose increments: of two clients that both find
 //! the key expired, the second would reset what the first has counted. Readers merge all generations.
+//!
+//! **Overflow.** A removed lww leaves a tombstone, which counts towards the 1,000 fields of its map. When the cluster refuses
+//! a name for that, names go to the generation `h0` or `z0` as registers, which leave none. Registers are the second choice:
+//! concurrent writers leave a sibling each, and the first write of a key would need a strict read.
 
 use std::collections::BTreeMap;
 
@@ -81,6 +85,9 @@ fn scalar<'a>(readings: impl IntoIterator<Item = &'a Reading>) -> Option<Bytes> 
     for reading in readings {
         match reading {
             Reading::Lww(Some(one)) => latest = latest.max(Some((one.written_ms, &one.value))),
+            Reading::Register(all) => {
+                latest = latest.max(all.iter().map(|one| (one.written_ms, &one.value)).max());
+            }
             Reading::Counter(count) => counted = Some(count.saturating_add(counted.unwrap_or(0))),
             _ => {}
         }
@@ -115,7 +122,7 @@ fn collection<'a>(
 pub(super) fn operation(edit: &Edit, read: &Reading, clears: bool) -> Result<Operation> {
     match (edit, read.kind()) {
         (Edit::Delete, _) => Ok(Operation::Clear),
-        (_, Kind::Map) => Ok(update(edit, fields_of(read), clears)),
+        (_, Kind::Map) => Ok(update(edit, fields_of(read), clears, false)),
         (Edit::Set(string, _), Kind::Lww | Kind::Register) => Ok(put(string.clone())),
         (Edit::Increment(by), Kind::Counter) => Ok(increment(*by)),
         (Edit::Insert(Collection::Set, new), Kind::Set) => Ok(add(new)),
@@ -124,6 +131,12 @@ pub(super) fn operation(edit: &Edit, read: &Reading, clears: bool) -> Result<Ope
             "WRONGTYPE this database is a bucket of the kind `{kind}`; one of the kind `map` takes this command"
         ))),
     }
+}
+
+/// What to send after [`operation`] was refused for too many fields. None if the edit has no other place.
+pub(super) fn overflow(edit: &Edit, read: &Reading, clears: bool) -> Option<Operation> {
+    matches!(edit, Edit::Insert(Collection::Hash | Collection::SortedSet, _))
+        .then(|| update(edit, fields_of(read), clears, true))
 }
 
 /// Whether it is a number without an expiry that is counted where [`blind_increment`] counts.
@@ -140,11 +153,11 @@ pub(super) fn is_plain_number(reading: &Reading) -> bool {
 pub(super) fn blind_increment(kind: Kind, by: i64) -> Operation {
     match kind {
         Kind::Counter => increment(by),
-        _ => update(&Edit::Increment(by), &[], false),
+        _ => update(&Edit::Increment(by), &[], false, false),
     }
 }
 
-fn update(edit: &Edit, fields: &Fields, clears: bool) -> Operation {
+fn update(edit: &Edit, fields: &Fields, clears: bool, is_full: bool) -> Operation {
     // removals first: a later change of the same field takes their place
     let mut changes = BTreeMap::new();
     if clears || matches!(edit, Edit::Set(..) | Edit::Delete) {
@@ -179,10 +192,18 @@ fn update(edit: &Edit, fields: &Fields, clears: bool) -> Operation {
             }
         }
         Edit::Insert(of, new) => {
-            let mut nested = removals(*of, fields, |name| !clears && new.contains_key(name));
-            let target = nested.entry(Family::of(*of).target(fields, clears)).or_default();
+            let overflow = Family::of(*of).overflow();
+            let (target, kind) = if is_full || fields.iter().any(|(field, _)| *field == overflow) {
+                (overflow, Kind::Register)
+            } else {
+                (Family::of(*of).target(fields, clears), Kind::Lww)
+            };
+            let mut nested = removals(*of, fields, |name| clears || new.contains_key(name));
+            // the others are cleared as a whole
+            nested.retain(|generation, _| !clears || *generation == target);
+            let target = nested.entry(target).or_default();
             for (name, value) in new.clone() {
-                target.insert(Field { name, kind: Kind::Lww }, FieldChange::Change(put(value)));
+                target.insert(Field { name, kind }, FieldChange::Change(put(value)));
             }
             changes.extend(nested.into_iter().map(nested_update));
         }
@@ -234,6 +255,10 @@ impl Family {
         Field { name, kind }
     }
 
+    fn overflow(self) -> Field {
+        Field { name: format!("{}0", self.0).into(), kind: self.1 }
+    }
+
     fn among(self, fields: &Fields) -> impl Iterator<Item = &(Field, Reading)> {
         fields.iter().filter(move |(field, _)| {
             let digits = field.name.strip_prefix(self.0.as_bytes());
@@ -244,7 +269,8 @@ impl Family {
 
     /// The generation to write to: one that stays, or else the first that is not being removed.
     fn target(self, fields: &Fields, clears: bool) -> Field {
-        if let Some((field, _)) = self.among(fields).next().filter(|_| !clears) {
+        let first = self.among(fields).find(|(field, _)| *field != self.overflow());
+        if let Some((field, _)) = first.filter(|_| !clears) {
             return field.clone();
         }
         let is_free = |new: &Field| fields.iter().all(|(field, _)| field != new);

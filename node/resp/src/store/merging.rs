@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use atoll_client::{
-    After, ContextToken, Effect, Kind, Operation, Options, ReadReply, RequestError, Ttl,
+    After, ContextToken, Effect, ErrorCode, Kind, Operation, Options, ReadReply, RequestError, Ttl,
 };
 use atoll_wire::limits::OPERATION_TAIL_BYTES_MAX;
 use bytes::Bytes;
@@ -46,11 +46,18 @@ impl Store<'_> {
         let existed: Vec<bool> = loaded.keys.slots.values().map(Slot::exists).collect();
         let reply = call.run(&mut loaded.keys)?;
         let mut writes = Vec::new();
-        for ((key, slot), existed) in loaded.keys.slots.iter().zip(existed) {
+        for ((key, slot), existed) in loaded.keys.slots.iter().zip(existed.iter().copied()) {
             writes.extend(Write::plan(key, slot, existed, &loaded.reads[key], loaded.keys.now_ms)?);
         }
         let [write] = &writes[..] else { return self.write_all(&writes).await.map(|()| reply) };
-        let after = Box::pin(self.write(write)).await.map_err(Error::of_write)?;
+        let written = Box::pin(self.write(write)).await;
+        if written.as_ref().is_err_and(is_full)
+            && let Some(operation) =
+                layout::overflow(write.edit, &loaded.reads[write.key].reading, !existed[0])
+        {
+            return self.write_all(&[Write { operation, ..*write }]).await.map(|()| reply);
+        }
+        let after = written.map_err(Error::of_write)?;
         Ok(match (reply, after.and_then(|after| write.outcome(&after))) {
             (Reply::Integer(_), Some(outcome)) => Reply::Integer(outcome),
             (reply, _) => reply,
@@ -164,6 +171,11 @@ impl<'a> Write<'a> {
             (Edit::Set(..) | Edit::Delete | Edit::Expire(_), _) => None,
         }
     }
+}
+
+fn is_full(error: &RequestError) -> bool {
+    matches!(error, RequestError::Failed(failure) if failure.code == ErrorCode::TooManyElements)
+        && error.effect() == Effect::NotApplied
 }
 
 fn slot_after(after: &After) -> Slot {

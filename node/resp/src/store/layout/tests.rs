@@ -45,14 +45,39 @@ fn a_string_hides_a_set_and_a_set_hides_a_counter() {
     check(&[], ["SADD k b", "INCR k"], "TYPE k", Reply::Status("set"));
 }
 
+/// Removed names left tombstones, and after a thousand a hash or sorted set took no new name, however small it was.
+#[test]
+fn names_may_come_and_go_without_end() {
+    for (add, remove, count) in [("HSET", "HDEL", "HLEN"), ("ZADD", "ZREM", "ZCARD")] {
+        let mut state = State::unknown(Kind::Map);
+        let mut now_ms = 1..;
+        let mut ask = |line: String| run(&line, &state.clone(), &mut state, now_ms.next().unwrap());
+        for round in 1..10 {
+            assert_eq!(ask(format!("{add} k{}", pairs(round, 500))), Reply::Integer(500));
+            ask(format!("{remove} k{}", pairs(round - 1, 500)));
+            assert_eq!(ask(format!("{count} k")), Reply::Integer(500));
+        }
+    }
+}
+
+#[test]
+fn names_in_the_overflow_merge_and_expire() {
+    let fill = format!("HSET k{}", pairs(0, 1000));
+    let full = [&fill, "DEL k", "HSET k f 1"];
+    check(&full, ["HSET k f 3", "HSET k f 2"], "HGET k f", Reply::text(2));
+    check(&full, ["HSET k f 3", "HDEL k f"], "HGET k f", Reply::text(3));
+    let expired = [&full[..], &["PEXPIRE k 1"]].concat();
+    check(&expired, ["HSET k g 1", "HSET k h 1"], "HLEN k", Reply::Integer(2));
+}
+
+/// Numbers that no other round has, each twice: as a name and as its value or score.
+fn pairs(round: usize, count: usize) -> String {
+    (round * count..).take(count).map(|number| format!(" {number} {number}")).collect()
+}
+
 /// Two commands read the same state and then write: once through one coordinator, once on the two sides of a partition.
 #[track_caller]
-fn check(
-    before: &[&'static str],
-    concurrent: [&'static str; 2],
-    query: &'static str,
-    expected: Reply,
-) {
+fn check(before: &[&str], concurrent: [&str; 2], query: &str, expected: Reply) {
     let mut start = State::unknown(Kind::Map);
     for (now_ms, line) in (1..).zip(before) {
         run(line, &start.clone(), &mut start, now_ms);
@@ -66,19 +91,23 @@ fn check(
     }
 }
 
-fn run(line: &'static str, read: &State, coordinator: &mut State, now_ms: u32) -> Reply {
+fn run(line: &str, read: &State, coordinator: &mut State, now_ms: u32) -> Reply {
     let reading = read.read(0);
     let slot = Slot::new(entry_of(&reading), now_ms.into());
     let existed = slot.exists();
     let mut keys =
         Keys { slots: [("k".into(), slot)].into(), now_ms: now_ms.into(), unordered: None };
-    let call = Call::new(line.split(' ').map(Bytes::from).collect(), Options::default(), 0);
+    let words = line.split(' ').map(|word| word.to_owned().into());
+    let call = Call::new(words.collect(), Options::default(), 0);
     let reply = call.expect(line).run(&mut keys).expect(line);
     if let Slot { entry, edit: Some(edit) } = keys.at(b"k") {
         let operation = operation(edit, &reading, !existed || entry.is_none()).expect(line);
         let (event, wall_ms) = (Event::alone(Actor::new(now_ms, 0), 1), now_ms.into());
         let stamp = Stamp { event, at: Hybrid::of(wall_ms, 0), wall_ms, operation: 0 };
-        coordinator.join(coordinator.change(&operation, Some(read.context()), &stamp).expect(line));
+        let change = |operation| coordinator.change(&operation, Some(read.context()), &stamp);
+        let delta =
+            change(operation).or_else(|_| change(overflow(edit, &reading, !existed).expect(line)));
+        coordinator.join(delta.expect(line));
     }
     reply
 }
