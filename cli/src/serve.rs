@@ -100,7 +100,7 @@ Examples:
         /// Whose it is, for you
         name: String,
 
-        /// What may be done with the buckets: read, write, or manage, which allows FLUSHDB; each includes those before it
+        /// What may be done with the buckets: read, write, or manage, which allows FLUSHDB and ATOLL.PURGE; each includes those before it
         #[arg(long, value_name = "RIGHT", default_value = "write", value_parser = rights())]
         may: Right,
 

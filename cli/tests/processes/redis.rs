@@ -34,6 +34,7 @@ fn tokens_are_passwords() {
         (&format!("HELLO 3 AUTH default {writer}"), "%7 server redis version 7.2.0 proto :3…"),
         ("GET k", "_"),
         ("FLUSHDB", "-NOPERM…"),
+        ("ATOLL.PURGE 0", "-NOPERM…"),
     ]);
     testnet.ok(&["serve", "token", "revoke", "writer"]);
     until("the token is refused", || client.ask("GET k").starts_with("-NOAUTH"));
@@ -150,7 +151,7 @@ fn an_increment_harms_no_other_value() {
 /// A hash that had once had a thousand names took no new one.
 #[test]
 fn removed_names_make_room() {
-    let testnet = Testnet::up_with_partitions(1, 39_645, 16);
+    let testnet = Testnet::up_with_partitions(1, 39_670, 16);
     let door = Door::open(&testnet, &[]);
     let pairs: String = (0..1000).map(|number| format!(" {number} v")).collect();
     door.client().check(&[
@@ -160,6 +161,24 @@ fn removed_names_make_room() {
         ("HSET h b w 2 w", ":1"),
         ("HMGET h 0 2 3 a b", "*5 $-1 w v w w"),
     ]);
+}
+
+/// Expired keys were hidden, and only FLUSHDB could find them to free their space.
+#[test]
+fn a_purge_deletes_expired_keys() {
+    let testnet = Testnet::up_with_partitions(1, 39_680, 16);
+    let door = Door::open(&testnet, &["strong"]);
+    let mut client = door.client();
+    for select in ["SELECT 0", "SELECT 1"] {
+        client.check(&[(select, "+OK"), ("SET a v PX 1", "+OK"), ("SET b v EX 9999", "+OK")]);
+        until("it has expired", || client.ask("EXISTS a") == ":0");
+        client.check(&[
+            ("ATOLL.PURGE 9999", ":0"),
+            ("ATOLL.PURGE 0", ":1"),
+            ("ATOLL.PURGE 0", ":0"),
+            ("KEYS *", "*1 b"),
+        ]);
+    }
 }
 
 /// Each page is asked for on a new connection, as a pool may do it.

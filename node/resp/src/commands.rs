@@ -90,7 +90,7 @@ impl Command {
     /// What the token must allow in the selected database.
     pub(crate) fn right(&self) -> Option<Right> {
         match self.action {
-            Action::Listing(Listing::Flush) => Some(Right::Manage),
+            Action::Listing(Listing::Flush | Listing::Purge) => Some(Right::Manage),
             Action::Data(Access::Write | Access::Ordered, ..) => Some(Right::Write),
             Action::Data(Access::Read, ..)
             | Action::Listing(_)

@@ -5,6 +5,7 @@
 pub(crate) mod history;
 mod layout;
 mod merging;
+mod purge;
 pub(crate) mod strong;
 
 use std::{

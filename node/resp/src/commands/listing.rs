@@ -13,7 +13,7 @@ use crate::{
     error::{Error, Result},
     glob::Glob,
     reply::Reply,
-    store::Store,
+    store::{Store, now_ms},
 };
 
 /// How many listed keys are in memory with their values.
@@ -26,6 +26,7 @@ pub(crate) enum Listing {
     Random,
     Count,
     Flush,
+    Purge,
 }
 
 /// A scan under way.
@@ -66,6 +67,7 @@ impl Listing {
             }
             Listing::Random => random_key(store).await,
             Listing::Flush => flush(store, scan, args).await,
+            Listing::Purge => purge(store, scan, integer(&args[0])?).await,
         }
     }
 }
@@ -94,6 +96,17 @@ async fn flush(store: &Store<'_>, mut scan: Scan<'_>, args: &[Bytes]) -> Result<
         }
     }
     Ok(Reply::OK)
+}
+
+/// Deletes the keys that expired at least so many seconds ago, and counts them.
+async fn purge(store: &Store<'_>, mut scan: Scan<'_>, seconds: u32) -> Result<Reply> {
+    let (by_ms, mut deleted) = (now_ms() - i64::from(seconds) * 1000, 0);
+    while let Some(page) = scan.next_stored(store).await? {
+        for keys in page.chunks(CHUNK_KEYS) {
+            deleted += store.purge(keys, by_ms).await?;
+        }
+    }
+    Ok(deleted.into())
 }
 
 impl<'a> Scan<'a> {

@@ -120,6 +120,7 @@ pub(super) static COMMANDS: &[Command] = &[
     other("RANDOMKEY", 1, Action::Listing(Listing::Random)),
     other("DBSIZE", 1, Action::Listing(Listing::Count)),
     other("FLUSHDB", -1, Action::Listing(Listing::Flush)),
+    other("ATOLL.PURGE", 2, Action::Listing(Listing::Purge)),
 
     data("DELIFEQ", 3, Ordered, First, |k, a| Ok(locks::release(k, &a[0], &a[1])?.into())),
     data("EVAL", -3, Ordered, Counted(1), locks::eval),

@@ -139,6 +139,17 @@ pub(super) fn overflow(edit: &Edit, read: &Reading, clears: bool) -> Option<Oper
         .then(|| update(edit, fields_of(read), clears, true))
 }
 
+/// The removal of what was read of a map, field by field. None if there is a counter in it: its reset would take increments
+/// that were not read, and would leave a tombstone of the same size for ever.
+pub(super) fn purge(read: &Reading) -> Option<Operation> {
+    let removal = |(field, reading): &(Field, Reading)| match field.kind {
+        Kind::Counter | Kind::Max => None,
+        Kind::Map => Some((field.clone(), FieldChange::Change(purge(reading)?))),
+        _ => Some((field.clone(), FieldChange::Remove)),
+    };
+    fields_of(read).iter().map(removal).collect::<Option<_>>().map(Operation::Update)
+}
+
 /// Whether it is a number without an expiry that is counted where [`blind_increment`] counts.
 pub(super) fn is_plain_number(reading: &Reading) -> bool {
     let mut fields = fields_of(reading).iter();

@@ -33,6 +33,8 @@ struct Write<'a> {
     /// What was read of the key, if it was ever written.
     seen: Option<&'a ContextToken>,
     ttl: Ttl,
+    /// Asks for the reading after it, which also makes the first owner its coordinator.
+    returning: bool,
 }
 
 impl Store<'_> {
@@ -74,8 +76,14 @@ impl Store<'_> {
             return Ok(None); // a large step is checked for overflow before it is made
         }
         let (edit, seen, ttl) = (&Edit::Increment(by), Some(&seen), Ttl::default());
-        let write =
-            |by| Write { key, edit, operation: layout::blind_increment(self.kind, by), seen, ttl };
+        let write = |by| Write {
+            key,
+            edit,
+            operation: layout::blind_increment(self.kind, by),
+            seen,
+            ttl,
+            returning: true,
+        };
         let after = self.write(&write(by)).await.map_err(Error::of_write)?;
         let reading = match after {
             Some(after) => after.reading,
@@ -113,8 +121,7 @@ impl Store<'_> {
     }
 
     async fn write(&self, write: &Write<'_>) -> std::result::Result<Option<After>, RequestError> {
-        let Write { key, edit, ref operation, seen, ttl } = *write;
-        let returning = !matches!(edit, Edit::Set(..) | Edit::Delete | Edit::Expire(_));
+        let Write { key, ref operation, seen, ttl, returning, .. } = *write;
         let options = Options { returning, ttl, ..self.options.clone() };
         let began = Instant::now();
         let session = seen.cloned().unwrap_or_else(|| Bytes::new().into());
@@ -154,7 +161,11 @@ impl<'a> Write<'a> {
         {
             return Err(Error::refused("a command writes at most 1 MiB to a key: split it up"));
         }
-        Ok(Some(Write { key, edit, operation, seen, ttl }))
+        // a write to an expired key must meet a purge of it at one coordinator
+        let has_expired = !existed && !read.reading.is_nothing();
+        let returning =
+            has_expired || !matches!(edit, Edit::Set(..) | Edit::Delete | Edit::Expire(_));
+        Ok(Some(Write { key, edit, operation, seen, ttl, returning }))
     }
 
     /// The sum or count that the command answers with, as the coordinator saw it.

@@ -1,6 +1,6 @@
 //! What becomes of concurrent commands, on real CRDT states.
 
-use atoll_antientropy::{Actor, Event, Hybrid, Stamp, State};
+use atoll_antientropy::{Actor, Event, Hybrid, Lifetime, Stamp, State};
 use atoll_client::Options;
 
 use super::*;
@@ -70,6 +70,26 @@ fn names_in_the_overflow_merge_and_expire() {
     check(&expired, ["HSET k g 1", "HSET k h 1"], "HLEN k", Reply::Integer(2));
 }
 
+/// Two purges read an expired key. The first leaves a tombstone that nodes collect, and the second comes after a new write.
+#[test]
+fn a_purge_takes_only_what_had_expired() {
+    for old in ["SET k a", "HSET k f 1", "SADD k a", "ZADD k 1 a"] {
+        for new in [old, "INCR k", "HINCRBY k f 1"] {
+            let mut state = State::unknown(Kind::Map);
+            run(old, &state.clone(), &mut state, 1);
+            run("PEXPIRE k 1", &state.clone(), &mut state, 2);
+            let (removal, seen) = (purge(&state.read(0)).expect(old), state.context().clone());
+            state.join(state.change(&removal, Some(&seen), &stamp(10)).expect(old));
+            assert_eq!(state.lifetime(), Lifetime::Tombstone);
+            run(new, &state.clone(), &mut state, 11);
+            let written = state.read(0);
+            state.join(state.change(&removal, Some(&seen), &stamp(12)).expect(old));
+            assert_eq!(state.read(0), written, "{old}, {new}");
+            assert_eq!(purge(&written).is_some(), new == old, "counters stay");
+        }
+    }
+}
+
 /// Numbers that no other round has, each twice: as a name and as its value or score.
 fn pairs(round: usize, count: usize) -> String {
     (round * count..).take(count).map(|number| format!(" {number} {number}")).collect()
@@ -102,12 +122,16 @@ fn run(line: &str, read: &State, coordinator: &mut State, now_ms: u32) -> Reply 
     let reply = call.expect(line).run(&mut keys).expect(line);
     if let Slot { entry, edit: Some(edit) } = keys.at(b"k") {
         let operation = operation(edit, &reading, !existed || entry.is_none()).expect(line);
-        let (event, wall_ms) = (Event::alone(Actor::new(now_ms, 0), 1), now_ms.into());
-        let stamp = Stamp { event, at: Hybrid::of(wall_ms, 0), wall_ms, operation: 0 };
+        let stamp = stamp(now_ms);
         let change = |operation| coordinator.change(&operation, Some(read.context()), &stamp);
         let delta =
             change(operation).or_else(|_| change(overflow(edit, &reading, !existed).expect(line)));
         coordinator.join(delta.expect(line));
     }
     reply
+}
+
+fn stamp(now_ms: u32) -> Stamp {
+    let (event, wall_ms) = (Event::alone(Actor::new(now_ms, 0), 1), now_ms.into());
+    Stamp { event, at: Hybrid::of(wall_ms, 0), wall_ms, operation: 0 }
 }
