@@ -23,13 +23,33 @@ pub(super) enum By {
     Name,
 }
 
+/// `ZADD key [NX | XX] [GT | LT] [CH] score member...`
 pub(super) fn zadd(keys: &mut Keys<'_>, args: &[Bytes]) -> Result<Reply> {
-    if let option @ ("NX" | "XX" | "GT" | "LT" | "CH" | "INCR") = keyword(&args[1]).as_str() {
-        let why = "it needs one order of all writes; use WATCH and MULTI in a strong bucket";
-        return Err(Error::refused(format!("ZADD {option} is refused: {why}")));
+    const OPTIONS: [&str; 6] = ["NX", "XX", "GT", "LT", "CH", "INCR"];
+    let words = args[1..].iter().map(|word| keyword(word));
+    let options = Vec::from_iter(words.take_while(|word| OPTIONS.contains(&word.as_str())));
+    let [nx, xx, gt, lt, ch, incr] = OPTIONS.map(|name| options.iter().any(|word| word == name));
+    let members = &args[1 + options.len()..];
+    if incr {
+        return Err(Error::refused("ZADD INCR is refused: use ZINCRBY in a strong bucket"));
     }
-    let members = pairs(&args[1..], "zadd")?.map(|(score, name)| Ok((name, text(float(&score)?))));
-    Ok(keys.at_mut(&args[0]).insert(SortedSet, members.collect::<Result<_>>()?)?.into())
+    if members.is_empty() || (nx && (xx || gt || lt)) || (gt && lt) {
+        return Err(Error::SYNTAX);
+    }
+    if let Some(option) = options.first() {
+        keys.need_order(&format!("ZADD {option}"))?;
+    }
+    let (slot, mut written, mut changed) = (keys.at_mut(&args[0]), Elements::new(), 0);
+    for (new, name) in pairs(members, "zadd")? {
+        let new = float(&new)?;
+        let old = written.get(&name).or(slot.elements(SortedSet)?.get(&name)).map(score);
+        if old.map_or(!xx, |old| !nx && (!gt || new > old) && (!lt || new < old)) {
+            changed += usize::from(old != Some(new));
+            written.insert(name, text(new));
+        }
+    }
+    let added = slot.insert(SortedSet, written)?;
+    Ok(Reply::from(if ch { changed } else { added }))
 }
 
 pub(super) fn zincrby(keys: &mut Keys<'_>, args: &[Bytes]) -> Result<Reply> {

@@ -81,7 +81,13 @@ pub(super) fn getdel(keys: &mut Keys<'_>, args: &[Bytes]) -> Result<Reply> {
 
 pub(super) fn getrange(keys: &mut Keys<'_>, args: &[Bytes]) -> Result<Reply> {
     let string = bytes(keys, &args[0])?;
-    Ok(Reply::Bulk(string.slice(index_range(&args[1], &args[2], string.len())?)))
+    let mut range = index_range(&args[1], &args[2], string.len())?;
+    // unlike in ZRANGE, a last index before the beginning means the first byte
+    let (first, last): (i64, i64) = (integer(&args[1])?, integer(&args[2])?);
+    if range.end == 0 && (first >= 0 || first <= last) {
+        range.end = string.len().min(1);
+    }
+    Ok(Reply::Bulk(string.slice(range)))
 }
 
 pub(super) fn append(keys: &mut Keys<'_>, args: &[Bytes]) -> Result<Reply> {
@@ -114,4 +120,21 @@ pub(super) fn index_range(first: &[u8], last: &[u8], length: usize) -> Result<Ra
         |word| integer::<i64>(word).map(|index| if index < 0 { index + length } else { index });
     let start = index(first)?.clamp(0, length);
     Ok(start as usize..index(last)?.saturating_add(1).clamp(start, length) as usize)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// It was empty, where Redis 7 has the first byte.
+    #[test]
+    fn a_range_that_ends_before_the_string_has_its_first_byte() {
+        let slots = [("k".into(), Default::default())].into();
+        let mut keys = Keys { slots, now_ms: 0, unordered: None };
+        keys.at_mut(b"k").set("abc".into(), None);
+        for (first, expected) in [("0", "a"), ("-9", "a"), ("-8", ""), ("1", "")] {
+            let args = ["k", first, "-9"].map(Bytes::from);
+            assert_eq!(getrange(&mut keys, &args), Ok(Reply::text(expected)), "{first}");
+        }
+    }
 }
