@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeSet,
     io::{BufRead as _, BufReader, Read as _, Write as _},
-    net::TcpStream,
+    net::{Shutdown, TcpStream},
     process::{Child, Stdio},
     thread,
     time::Duration,
@@ -233,6 +233,19 @@ fn limits_hold() {
         assert_eq!(client.0.read(&mut [0]).unwrap_or(0), 0, "{why}: the connection ends");
     }
     door.client().check(&[("STRLEN k", ":1048576")]);
+}
+
+/// All commands of one read ran before any reply was sent, so a short pipeline of large GETs ended its connection.
+#[test]
+fn replies_of_a_pipeline_may_exceed_the_budget() {
+    let testnet = Testnet::up_with_partitions(1, 39_690, 16);
+    let door = Door::open(&testnet, &[]);
+    let large = "v".repeat(256 << 10);
+    let mut client = door.client();
+    client.check(&[(&format!("SET k {large}"), "+OK")]);
+    client.send(["GET k"; 300]);
+    client.0.get_ref().shutdown(Shutdown::Write).expect("a socket");
+    assert!((0..300).all(|_| client.reply() == large));
 }
 
 /// `atoll serve --redis`, and a token that may do everything.

@@ -29,6 +29,9 @@ use crate::{
 /// Most keys in a batch of several commands.
 const BATCH_KEYS_MAX: usize = 32;
 
+/// No further command begins while so many bytes of replies wait. A few kilobytes of GETs can ask for more than the budget.
+const OUTPUT_PAUSE_BYTES: usize = 16 << 20;
+
 /// The room that each read from the socket has.
 const READ_BYTES: usize = 16 << 10;
 
@@ -67,7 +70,7 @@ pub(crate) async fn serve(door: &Door, socket: Box<dyn Socket>) -> io::Result<()
         let is_stranger = connection.session.login.is_none();
         connection.input.reserve(READ_BYTES);
         let mut limited = (&mut reader).take(READ_BYTES as u64);
-        let received = tokio::select! { biased;
+        let mut received = tokio::select! { biased;
             _ = closing.changed() => break,
             () = sleep_until(stranger_until), if is_stranger => return Ok(()),
             sent = send(&mut writer, &mut connection.output), if !is_flushed => sent.map(|()| None)?,
@@ -76,12 +79,20 @@ pub(crate) async fn serve(door: &Door, socket: Box<dyn Socket>) -> io::Result<()
         if !is_stranger {
             stranger_until = Instant::now() + STRANGER_LIMIT;
         }
-        is_flushed = received.is_none();
+        if received == Some(0) && !is_flushed {
+            // the client sends no more, but commands may wait behind the replies
+            received = send(&mut writer, &mut connection.output).await.map(|()| None)?;
+        }
         let outcome = match received {
             Some(0) => break,
             Some(_) => connection.answer_input().await,
-            None => connection.release_buffers(),
+            None if connection.input.is_empty() => connection.release_buffers(),
+            None => match connection.release_buffers() {
+                Ok(()) => connection.answer_input().await,
+                failed => failed,
+            },
         };
+        is_flushed = received.is_none() && connection.output.is_empty();
         if let Err(fatal) = outcome {
             Reply::Error(fatal).encode(connection.session.protocol, &mut connection.output);
             break;
@@ -99,10 +110,13 @@ async fn send(writer: &mut (impl AsyncWrite + Unpin), output: &mut BytesMut) -> 
 }
 
 impl Connection<'_> {
-    /// Answers all complete commands in the input. An error ends the connection.
+    /// Answers the complete commands in the input, up to [`OUTPUT_PAUSE_BYTES`]. An error ends the connection.
     async fn answer_input(&mut self) -> Result<()> {
         let mut batch = Vec::new();
-        while !self.session.has_quit && !*self.session.door.closing.borrow() {
+        while !self.session.has_quit
+            && !*self.session.door.closing.borrow()
+            && self.output.len() < OUTPUT_PAUSE_BYTES
+        {
             let words = match self.parser.next(&mut self.input) {
                 Ok(Some(words)) => words,
                 Ok(None) => break,
