@@ -151,7 +151,7 @@ fn an_increment_harms_no_other_value() {
 /// A hash that had once had a thousand names took no new one.
 #[test]
 fn removed_names_make_room() {
-    let testnet = Testnet::up_with_partitions(1, 39_670, 16);
+    let testnet = Testnet::up_with_partitions(1, 19_670, 16);
     let door = Door::open(&testnet, &[]);
     let pairs: String = (0..1000).map(|number| format!(" {number} v")).collect();
     door.client().check(&[
@@ -166,7 +166,7 @@ fn removed_names_make_room() {
 /// Expired keys were hidden, and only FLUSHDB could find them to free their space.
 #[test]
 fn a_purge_deletes_expired_keys() {
-    let testnet = Testnet::up_with_partitions(1, 39_680, 16);
+    let testnet = Testnet::up_with_partitions(1, 19_680, 16);
     let door = Door::open(&testnet, &["strong"]);
     let mut client = door.client();
     for select in ["SELECT 0", "SELECT 1"] {
@@ -238,7 +238,7 @@ fn limits_hold() {
 /// All commands of one read ran before any reply was sent, so a short pipeline of large GETs ended its connection.
 #[test]
 fn replies_of_a_pipeline_may_exceed_the_budget() {
-    let testnet = Testnet::up_with_partitions(1, 39_690, 16);
+    let testnet = Testnet::up_with_partitions(1, 19_690, 16);
     let door = Door::open(&testnet, &[]);
     let large = "v".repeat(256 << 10);
     let mut client = door.client();
