@@ -14,7 +14,9 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    EngineError, Folder, Result, cannot,
+    EngineError, Folder, Result,
+    block_cache::BlockCache,
+    cannot,
     key::{Key, Slot},
     log::{Position, Segment},
     maintenance::{self, Duties},
@@ -75,6 +77,7 @@ pub(crate) struct Core {
     pub settings: Settings,
     salt: u64,
     version: RwLock<Arc<Version>>,
+    pub blocks: BlockCache,
     /// Whoever holds it writes to the log. It may be held while the manifest is changed, never the other way round.
     log: Mutex<Log>,
     /// The number of the last batch on stable storage.
@@ -103,8 +106,13 @@ struct Found {
 pub(crate) struct Log {
     segment: Arc<Segment>,
     at: Position,
+    /// How far the segment's file is laid out.
+    file_bytes: u64,
     buffer: Vec<u8>,
 }
+
+/// A new segment is filled with zeros in so many steps, each just before it is needed: 512 KiB by default.
+const ZERO_FILL_STEPS: u64 = 128;
 
 /// What fits into the length of a name.
 const NAME_BYTES_MAX: usize = u16::MAX as usize;
@@ -139,7 +147,7 @@ impl Engine {
     /// A file cannot be read, or is damaged.
     pub fn get(&self, name: &[u8]) -> Result<Option<Bytes>> {
         let version = self.core.version();
-        match version.get(&Key::new(name))? {
+        match version.get(&Key::new(name), &self.core.blocks)? {
             Some(slot) => version.value(slot),
             None => Ok(None),
         }
@@ -324,7 +332,8 @@ impl Core {
             settings,
             salt: manifest.salt,
             version: RwLock::new(Arc::new(version)),
-            log: Mutex::new(Log { segment, at, buffer: Vec::new() }),
+            blocks: BlockCache::default(),
+            log: Mutex::new(Log { segment, at, file_bytes: 0, buffer: Vec::new() }),
             synced: AtomicU64::new(at.batch),
             manifest: Mutex::new(lost.clone()),
             next_table: AtomicU32::new(manifest.tables.iter().max().map_or(1, |last| last + 1)),
@@ -369,6 +378,7 @@ impl Core {
         let synced = self.synced.load(Ordering::Acquire);
         let appended = log.segment.append(log.at, synced, &changes, &mut log.buffer);
         let (slots, end) = appended.inspect_err(|error| self.fail(error))?;
+        self.zero_fill(log, end).inspect_err(|error| self.fail(error))?;
         log.at = Position { offset: end, batch: log.at.batch + 1, ..log.at };
         let version = self.version();
         let memtable = &version.memtables[0];
@@ -383,6 +393,28 @@ impl Core {
         Ok(())
     }
 
+    /// Lays the file out behind a batch that has made it longer. The next syncs then write no metadata, and take a third less time.
+    /// Large batches gain nothing by that, and would write everything twice.
+    fn zero_fill(&self, log: &mut Log, end: u64) -> Result<()> {
+        let step = self.settings.segment_bytes / ZERO_FILL_STEPS;
+        if end <= log.file_bytes || end - log.at.offset > step / 4 {
+            return Ok(());
+        }
+        log.file_bytes = end + step;
+        match log.segment.write_zeros(end..log.file_bytes) {
+            Err(error) if error.is_full => Ok(()), // the batch itself has found room
+            written => written,
+        }
+    }
+
+    /// Ends the segment that is being written, so that it can be given back once the memtables are written out.
+    pub fn end_segment(&self) -> Result<()> {
+        let mut log = self.log()?;
+        self.begin_segment(&mut log).inspect_err(|error| self.fail(error))?;
+        self.begin_memtable(&log);
+        Ok(())
+    }
+
     /// The log goes on in another file.
     fn begin_segment(&self, log: &mut Log) -> Result<()> {
         log.segment.sync()?;
@@ -391,6 +423,7 @@ impl Core {
         let number = log.segment.number + 1;
         let spare = self.spare.lock().expect("no panic holds it").pop();
         log.segment = create_segment(&*self.folder, number, self.salt, spare)?;
+        log.file_bytes = log.segment.bytes()?;
         log.at = Position { segment: number, offset: 0, batch: log.at.batch };
         self.version().memtables[0].begin(log.segment.clone());
         self.change(|version| {
@@ -401,12 +434,15 @@ impl Core {
 
     /// From here on rows go to another memtable.
     pub fn close_memtable(&self, log: &Log) {
-        let version = self.version();
-        if version.memtables[0].len() > 0 {
-            version.memtables[0].close(log.at);
-            self.change(|version| version.memtables.insert(0, Memtable::of(log.segment.clone())));
-            self.duties.wake();
+        if self.version().memtables[0].len() > 0 {
+            self.begin_memtable(log);
         }
+    }
+
+    fn begin_memtable(&self, log: &Log) {
+        self.version().memtables[0].close(log.at);
+        self.change(|version| version.memtables.insert(0, Memtable::of(log.segment.clone())));
+        self.duties.wake();
     }
 
     pub fn sync(&self) -> Result<()> {

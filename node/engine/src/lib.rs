@@ -19,7 +19,7 @@
 //! | `table-N` | names in order, in blocks with a checksum: `src/table.rs` |
 //! | `manifest` | which tables and old segments there are, and from where the log must be read again: `src/manifest.rs` |
 //!
-//! A read looks at the memtables and then at the tables, newest first. `src/version.rs` is all of them at one moment; `src/maintenance.rs` makes the
+//! A read looks at the memtables and then at the tables, newest first, through a cache of their blocks. `src/version.rs` is all of them at one moment; `src/maintenance.rs` makes the
 //! next one from it: it writes memtables out, merges tables and collects segments, on two threads of its own or when it is told to.
 //!
 //! **After a crash** the log is read from where the newest table ends. Batches behind the last sync may be missing, never one before
@@ -40,6 +40,7 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
+mod block_cache;
 mod engine;
 mod files;
 mod filter;

@@ -13,7 +13,10 @@
 //! file has left behind the last batch is never taken for one, nor what a value pretends to be: files are used again, because a file that is
 //! laid out on the disk costs less to sync.
 
-use std::sync::{Arc, Mutex, OnceLock};
+use std::{
+    ops::Range,
+    sync::{Arc, Mutex, OnceLock},
+};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -139,6 +142,11 @@ impl Segment {
         }
         out.finish()?;
         Ok((slots, end.next_multiple_of(ALIGNMENT)))
+    }
+
+    pub fn write_zeros(&self, range: Range<u64>) -> Result<()> {
+        let zeros = vec![0; (range.end - range.start) as usize];
+        self.file.write_at(&zeros, range.start).map_err(cannot("write to the log"))
     }
 
     /// The batch that begins there, if a whole one does.

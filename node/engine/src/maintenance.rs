@@ -299,7 +299,7 @@ fn relocate(core: &Core, segment: &Segment, end: u64) -> Result<()> {
         let version = core.version();
         let mut moved = Vec::new();
         for (key, place) in apart {
-            if version.get(&key)? == Some(Slot::Apart(place)) {
+            if version.get(&key, &core.blocks)? == Some(Slot::Apart(place)) {
                 let value = Some(batch.value(place));
                 moved.push((Slot::Apart(place), Change { name: key.name().to_vec(), value }));
             }
@@ -321,7 +321,7 @@ fn append_unchanged(core: &Core, rows: &[(Slot, Change)]) -> Result<()> {
     let version = core.version();
     let mut changes = Vec::with_capacity(rows.len());
     for (before, change) in rows {
-        if version.get(&Key::new(&change.name[..]))?.as_ref() == Some(before) {
+        if version.get(&Key::new(&change.name[..]), &core.blocks)?.as_ref() == Some(before) {
             changes.push(change.clone());
         }
     }
@@ -346,11 +346,17 @@ fn relocate_by_tables(core: &Core, segment: &Segment) -> Result<()> {
 fn reclaim(core: &Core) -> Result<()> {
     write_all_out(core)?;
     merge(core, core.version().tables.len())?;
+    remove_spare(core);
+    if is_newest_waste(core)? {
+        core.end_segment()?;
+        write_all_out(core)?;
+    }
     let has_waste = |needed, end, _| 8 * needed < 5 * end;
     let below = core.version().in_tables.segment; // what is moved is not moved again
     while !core.duties.is_stopping() {
         core.is_well()?;
         if let_go(core)? {
+            remove_spare(core);
             continue;
         }
         if !collect(core, below, has_waste)? {
@@ -359,6 +365,22 @@ fn reclaim(core: &Core) -> Result<()> {
         write_all_out(core)?; // one after the other: there may be room for no more
     }
     Ok(())
+}
+
+/// Whether the segment that is being written is worth ending: it has an eighth of its size at least, and hardly any of that is needed.
+/// Otherwise a store from which everything was removed would keep up to a whole segment.
+fn is_newest_waste(core: &Core) -> Result<bool> {
+    let version = core.version();
+    let (number, newest) = version.segments.last_key_value().expect("one is being written");
+    let needed: u64 = version.tables.iter().filter_map(|table| table.needs.get(number)).sum();
+    let bytes = newest.bytes()?;
+    Ok(bytes >= core.settings.segment_bytes / 8 && needed < bytes / 8)
+}
+
+fn remove_spare(core: &Core) {
+    for name in std::mem::take(&mut *core.spare.lock().expect("no panic holds it")) {
+        drop(core.folder.remove(&name)); // else it goes when the engine is opened
+    }
 }
 
 /// Everything that was written until now goes into tables.

@@ -17,7 +17,9 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::{
-    EngineError, File, Folder, Result, cannot,
+    EngineError, File, Folder, Result,
+    block_cache::BlockCache,
+    cannot,
     filter::{Filter, FilterWriter},
     key::{Key, Place, Slot},
     log::in_log,
@@ -54,7 +56,7 @@ struct Index {
 }
 
 /// A block is full with so many bytes of rows.
-const BLOCK_BYTES: usize = 4 << 10;
+pub(crate) const BLOCK_BYTES: usize = 4 << 10;
 const CHECKSUM_BYTES: usize = 8;
 const FOOTER_BYTES: u64 = 16;
 
@@ -107,16 +109,15 @@ impl Table {
     }
 
     /// What is known of a row here.
-    pub fn get(&self, key: &Key) -> Result<Option<Slot>> {
+    pub fn get(&self, key: &Key, cache: &BlockCache) -> Result<Option<Slot>> {
         if self.filter.as_ref().is_some_and(|filter| !filter.may_have(key.name())) {
             return Ok(None);
         }
         let Some(block) = self.block_of(key) else { return Ok(None) };
-        READ.with_borrow_mut(|bytes| {
-            self.read(block, bytes)?;
-            let rows = BlockRows::of(bytes);
-            Ok(rows.search(key.name()).ok().map(|index| rows.row(index).1))
-        })
+        let read = |bytes: &mut Vec<u8>| self.read(block, bytes).map(|()| Arc::from(&bytes[..]));
+        let bytes = cache.get((self.number, block), || READ.with_borrow_mut(read))?;
+        let rows = BlockRows::of(&bytes);
+        Ok(rows.search(key.name()).ok().map(|index| rows.row(index).1))
     }
 
     /// Rows between two keys, a block more or less.

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use crate::{
     EngineError, Result,
+    block_cache::BlockCache,
     key::{Key, Place, Slot},
     log::{Position, Segment},
     memtable::Memtable,
@@ -29,12 +30,12 @@ pub(crate) struct Version {
 
 impl Version {
     /// What is known of a row.
-    pub fn get(&self, key: &Key) -> Result<Option<Slot>> {
+    pub fn get(&self, key: &Key, cache: &BlockCache) -> Result<Option<Slot>> {
         if let Some(slot) = self.memtables.iter().find_map(|memtable| memtable.get(key)) {
             return Ok(Some(slot));
         }
         for table in &self.tables {
-            if let Some(slot) = table.get(key)? {
+            if let Some(slot) = table.get(key, cache)? {
                 return Ok(Some(slot));
             }
         }

@@ -143,3 +143,55 @@ fn what_looks_like_a_batch_is_not_read_again_and_again() {
     let read = disk.read_bytes() - before;
     assert!(read < 6 * disk.bytes(), "{read} bytes were read of {}", disk.bytes());
 }
+
+/// After everything was deleted a node kept up to 128 MB: the segment that was being written, and a spare one.
+#[test]
+fn an_emptied_store_keeps_next_to_nothing() {
+    let settings =
+        Settings { memtable_bytes: 32 << 10, segment_bytes: 1 << 20, has_threads: false };
+    let disk = Disk::default();
+    let engine = Engine::open(Arc::new(disk.clone()), settings).expect("new");
+    for row in 0..2500 {
+        engine.apply(vec![Change::put(row.to_string(), vec![7; 1000])]).expect("a good disk");
+    }
+    engine.apply((0..2499).map(|row| Change::remove(row.to_string())).collect()).expect("good");
+    engine.reclaim();
+    rest(&engine);
+    assert!(disk.bytes() < 20_000, "{} bytes for one row", disk.bytes());
+    let engine = open(&disk.after_crash(&mut SmallRng::seed_from_u64(1)));
+    assert_eq!((engine.lost(), all(engine.rows(b"", Bound::Unbounded)).len()), (None, 1));
+}
+
+/// Small batches go into space that is laid out already, and a crash takes the zeros behind them for no loss.
+#[test]
+fn small_batches_do_not_make_the_log_longer() {
+    let settings = Settings { has_threads: false, ..Settings::default() };
+    let disk = Disk::default();
+    let engine = Engine::open(Arc::new(disk.clone()), settings).expect("new");
+    let mut sizes = Vec::new();
+    for row in 0..100 {
+        engine.apply(vec![Change::put(row.to_string(), vec![7; 10_000])]).expect("a good disk");
+        sizes.push(disk.bytes());
+    }
+    sizes.dedup();
+    assert_eq!(sizes.len(), 2);
+    engine.sync().expect("a good disk");
+    let engine = open(&disk.after_crash(&mut SmallRng::seed_from_u64(1)));
+    assert_eq!((engine.lost(), all(engine.rows(b"", Bound::Unbounded)).len()), (None, 100));
+}
+
+/// Each read took a block of 4 KiB from its table, and hashed it.
+#[test]
+fn a_block_is_read_once() {
+    let disk = Disk::default();
+    let engine = open(&disk);
+    engine.apply(vec![Change::put("a", "1"), Change::put("b", "2")]).expect("a good disk");
+    engine.reclaim();
+    rest(&engine);
+    let read = [b"a", b"b"].map(|name| {
+        let before = disk.read_bytes();
+        assert!(engine.get(name).expect("a good disk").is_some());
+        disk.read_bytes() > before
+    });
+    assert_eq!(read, [true, false]);
+}
