@@ -383,6 +383,10 @@ impl Node {
                         Ok(()) if let Some(than) = asked.newer_than => {
                             Answer::Later(Box::pin(strong::watch::newer(node, asked, than, due)))
                         }
+                        Ok(()) if node.load_shedder.keeps_up() => {
+                            until_answered(taken, get(node, asked, due)).begun()
+                        }
+                        // in a queue of our own, so that what is too much can be counted and refused
                         Ok(()) => until_answered(taken, get(node, asked, due)),
                         Err(refusal) => Answer::Now(failed(refusal)),
                     }

@@ -9,7 +9,13 @@
 //! setting of QUIC and TLS and why it is set, [`identity`], [`holder`] and [`authority`] for certificates, and [`renewal`] for one that
 //! is replaced while its node runs. [`https`] is TLS over TCP, for the HTTP door. [`link_faults`] is for links that are broken on purpose. This crate is the only one that knows quinn and rustls.
 
-use std::{future::Future, net::SocketAddr, pin::Pin, sync::Arc};
+use std::{
+    future::Future,
+    net::SocketAddr,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, Waker},
+};
 
 use atoll_ring::{ClusterId, Epoch, NodeId};
 use atoll_wire::{Access, Envelope, FrameError, Lane, Reply, Request};
@@ -97,6 +103,20 @@ pub enum Answer {
     Now(Reply),
     /// Has to wait for something.
     Later(Boxed<Reply>),
+}
+
+impl Answer {
+    /// The short path: does now what needs no waiting. If that is all, as for a read that the own copy answers, it takes no task, and
+    /// the next request finds the same memory in the processor's cache. It is the same future either way, so no rule is written twice.
+    #[must_use]
+    pub fn begun(self) -> Answer {
+        let Answer::Later(mut reply) = self else { return self };
+        // whoever takes a later answer polls it again, with a waker that wakes
+        match reply.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(reply) => Answer::Now(reply),
+            Poll::Pending => Answer::Later(reply),
+        }
+    }
 }
 
 /// Who sent a request.

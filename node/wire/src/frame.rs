@@ -13,7 +13,7 @@
 //! body, which takes the rest; of a reply the epoch and the body. Each may grow at its end (`parts.rs`). The tail is a slice of
 //! the received bytes, never a copy.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{Kind, limits::HEADER_BYTES_MAX, parts};
@@ -204,8 +204,8 @@ pub(crate) fn encode(
     (first, body): &(impl Serialize, impl Serialize),
     tail: &Bytes,
 ) -> Result<Encoded, FrameError> {
-    let mut out = BytesMut::with_capacity(192);
-    out.put_bytes(0, FIXED_BYTES);
+    let mut out = Vec::with_capacity(192); // a `BytesMut` is extended byte by byte
+    out.resize(FIXED_BYTES, 0);
     let out = parts::write(first, out).map_err(|_| FrameError::Header)?;
     let mut out = postcard::to_extend(body, out).map_err(|_| FrameError::Header)?;
     let header_length = out.len() - FIXED_BYTES;
@@ -224,5 +224,5 @@ pub(crate) fn encode(
     out[8..16].copy_from_slice(&id.to_le_bytes());
     let header_length = u16::try_from(header_length).expect("HEADER_BYTES_MAX fits");
     out[16..18].copy_from_slice(&header_length.to_le_bytes());
-    Ok([out.freeze(), tail.clone()])
+    Ok([out.into(), tail.clone()])
 }

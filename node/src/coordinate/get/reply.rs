@@ -31,7 +31,13 @@ impl Read {
 
     /// Joins what came, answers, and mends in the background whoever was behind.
     pub(super) fn found(mut self, joined: Replica) -> Found {
-        let state = encoded(&joined.state);
+        let state = match &self.answers[..] {
+            // the usual case: nothing was joined, so nothing has to be encoded
+            [(_, first), rest @ ..] if rest.iter().all(|(_, other)| other == first) => {
+                first.state.clone()
+            }
+            _ => encoded(&joined.state),
+        };
         let behind = self.behind(&state);
         let was_behind = self.answers.iter().filter(|(_, answer)| answer.state != state);
         let was_behind: Vec<u32> = was_behind.map(|(who, _)| who.node().0).collect();
