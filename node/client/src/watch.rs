@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::sleep;
 
-use crate::{Client, Options, ReadReply, RequestError};
+use crate::{Client, NodeId, Options, ReadReply, RequestError};
 
 /// How long a node is asked to wait for something newer. A node that is gone without a word is noticed after that.
 const WAIT: Duration = Duration::from_secs(10);
@@ -21,6 +21,8 @@ pub struct Watch<'a> {
     options: Options,
     seen: Option<u64>,
     pause: Duration,
+    /// The owner that answered last. It follows the key already; another one would have to read it first.
+    owner: Option<NodeId>,
 }
 
 impl Client {
@@ -45,7 +47,14 @@ impl Client {
     /// ```
     pub fn watch(&self, key: &[u8], since: Option<u64>, options: &Options) -> Watch<'_> {
         let key = Bytes::copy_from_slice(key);
-        Watch { client: self, key, options: options.clone(), seen: since, pause: Duration::ZERO }
+        Watch {
+            client: self,
+            key,
+            options: options.clone(),
+            seen: since,
+            pause: Duration::ZERO,
+            owner: None,
+        }
     }
 }
 
@@ -60,15 +69,20 @@ impl Watch<'_> {
             sleep(self.pause).await;
         }
         loop {
-            let options = match self.seen {
-                None => Options { insist: true, ..self.options.clone() },
-                Some(_) => Options { timeout: Some(WAIT), insist: true, ..self.options.clone() },
+            let owner = self.owner.take().filter(|owner| self.client.peers.link(*owner).is_ok());
+            let options = Options {
+                timeout: self.seen.map(|_| WAIT).or(self.options.timeout),
+                via: self.options.via.or(owner),
+                insist: true,
+                ..self.options.clone()
             };
             let found = self.client.read_newer(&self.key, self.seen, &options).await;
             let found = found.inspect_err(|_| {
                 self.pause = (self.pause * 2).clamp(PAUSE, PAUSE_MAX);
             })?;
             self.pause = Duration::ZERO;
+            let mut owners = found.receipt.replicas.iter().map(|report| report.node);
+            self.owner = owners.find(|owner| *owner == found.receipt.coordinator).map(NodeId);
             let revision = found.receipt.agreed.as_ref().map_or(0, |agreed| agreed.revision);
             if self.seen.is_none_or(|seen| revision > seen) {
                 self.seen = Some(revision);

@@ -6,7 +6,7 @@
 //! ```text
 //!   accepted here ─▶ look ─▶ read, from a majority ─▶ shown to all who wait
 //!        ▲             │
-//!        └── a pause that grows with their number, so that a crowd takes at most a tenth of the node
+//!        └── a pause that grows with their number, so that a crowd does not slow writers down
 //! ```
 //!
 //! What is shown is a state that the key had, and revisions rise. What came between two looks is skipped; the last state is always shown.
@@ -44,8 +44,15 @@ const KEYS_MAX: usize = 8192;
 const LOOK_AGAIN: Duration = Duration::from_secs(10);
 const LOOK_AGAIN_SOON: Duration = Duration::from_secs(1);
 
-/// The pause after a look, for each who waits: ten times what it takes to tell one.
-const PAUSE_PER_WATCHER: Duration = Duration::from_micros(200);
+/// The pause after news, for each watcher that was told: some thirty times what it takes to tell one. So 3,000 watchers on a node hear
+/// of a change at once, and of the next one three seconds later at the earliest.
+const PAUSE_PER_WATCHER: Duration = Duration::from_millis(1);
+
+/// So many watchers of a key cost no pause.
+const WATCHERS_UNPACED: usize = 16;
+
+/// The longest pause: well below the time for which a watcher asks.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// So long before a request's time is over it is told that there is nothing newer.
 const ANSWER_EARLY: Duration = Duration::from_millis(50);
@@ -101,10 +108,17 @@ impl Watches {
     }
 
     /// A receiver of what is shown of a key. Also gives what is needed to look at it, if nobody does that yet.
-    fn join(&self, row: &Bytes) -> Result<(watch::Receiver<Shown>, Option<Arc<Notify>>), Failure> {
+    fn join(
+        &self,
+        row: &Bytes,
+        seen: u64,
+    ) -> Result<(watch::Receiver<Shown>, Option<Arc<Notify>>), Failure> {
         let mut keys = self.keys();
         if let Some(watched) = keys.get(row) {
-            watched.look.notify_one(); // whoever comes is told what there is now
+            // whoever comes is told what there is now, unless it comes back for what follows the last look
+            if !matches!(&*watched.shown.borrow(), Some(Ok(found)) if revision(found) == seen) {
+                watched.look.notify_one();
+            }
             return Ok((watched.shown.subscribe(), None));
         }
         if keys.len() >= KEYS_MAX {
@@ -127,17 +141,17 @@ impl Watches {
         is_wanted
     }
 
-    /// Shows all who wait what there is, and gives how many they are.
+    /// Shows all who wait what there is, and gives to how many that is news.
     fn show(&self, row: &Bytes, found: Result<Found, Failure>) -> usize {
         let keys = self.keys();
         let Some(watched) = keys.get(row) else { return 0 };
-        watched.shown.send_if_modified(|shown| {
+        let is_news = watched.shown.send_if_modified(|shown| {
             let is_known = matches!((&*shown, &found), (Some(Ok(known)), Ok(found))
                 if revision(known) == revision(found));
             *shown = Some(found);
             !is_known
         });
-        watched.shown.receiver_count()
+        if is_news { watched.shown.receiver_count() } else { 0 }
     }
 
     fn keys(&self) -> MutexGuard<'_, BTreeMap<Bytes, Watched>> {
@@ -161,7 +175,7 @@ async fn try_newer(node: &Arc<Node>, get: Get, than: u64, due: Due) -> Result<Fo
     super::check_levels(&get.quorum)?;
     let place = Place::of(node, due.bucket, get.key.clone())?;
     let _waits = node.watches().enter()?;
-    let (mut shown, look) = node.watches().join(&place.row)?;
+    let (mut shown, look) = node.watches().join(&place.row, than)?;
     if let Some(look) = look {
         node.spawn(follow(node.clone(), due.bucket, get.key, place.row, look));
     }
@@ -203,8 +217,10 @@ async fn follow(node: Arc<Node>, bucket: BucketId, key: Bytes, row: Bytes, look:
         };
         let found = read::get(&node, get, due).await;
         let hears = found.is_ok() && hears_of(&node, bucket, &key);
-        let waiting = node.watches().show(&row, found);
-        sleep(PAUSE_PER_WATCHER * u32::try_from(waiting).unwrap_or(u32::MAX)).await;
+        let crowd = node.watches().show(&row, found).saturating_sub(WATCHERS_UNPACED);
+        if crowd > 0 {
+            sleep(PAUSE_MAX.min(PAUSE_PER_WATCHER * crowd as u32)).await;
+        }
         let again = node.clock().now() + if hears { LOOK_AGAIN } else { LOOK_AGAIN_SOON };
         let _ = timeout_at(again, look.notified()).await;
     }
