@@ -73,7 +73,7 @@ impl Change {
 pub(crate) async fn write(node: Arc<Node>, request: Write, due: Due) -> Reply {
     let began = node.clock().now();
     if strong::is_strong(&node, due.bucket) {
-        return strong::write::answer_to(node, request.into(), due).await;
+        return Box::pin(strong::write::answer_to(node, request.into(), due)).await;
     }
     let outcome = match Change::of(request, &node, due) {
         Ok(change) => try_write(&node, change, due).await,

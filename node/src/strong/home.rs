@@ -15,7 +15,7 @@ use std::{sync::Arc, time::Duration};
 
 use atoll_ring::{Epoch, NodeId};
 use atoll_strong::{
-    Acceptor, Ballot, Home, Majority, Outcome as Came, Plan, Promises, Record, Request as Wish,
+    Acceptor, Ballot, Home, Majority, Outcome as Came, Plan, Promises, Request as Wish,
     Unanswerable, Verdict,
 };
 use atoll_transport::Boxed;
@@ -135,7 +135,7 @@ impl From<Failure> for Stop {
 }
 
 /// A record that is queued for the own disk, and what it means for each request.
-type Turn = (Record, Vec<Option<Result<Came, Unanswerable>>>, Ticket);
+type Turn = (Kept, Vec<Option<Result<Came, Unanswerable>>>, Ticket);
 
 /// One round.
 struct Round<'a> {
@@ -241,7 +241,7 @@ impl<'a> Round<'a> {
         let (record, all, on_disk) = self.take_turn(&place, era, ballot, &base, own)?;
         node.note(due, Deed::Queued);
         self.round_trips += 1;
-        let state = Bytes::from(Kept::of(&record).0.encode());
+        let state = Bytes::from(record.0.encode());
         let accept =
             |_: NodeId| Request::Replicate(Replicate::durably(name.key.clone(), state.clone()));
         let mut votes = Votes::ask(node, &place, due, &mut reports, accept);
@@ -267,7 +267,7 @@ impl<'a> Round<'a> {
         }
         node.note(due, Deed::Decided);
         let agreed = Agreement {
-            revision: record.revision,
+            revision: record.revision(),
             before: None,
             sum: None,
             ballot,
@@ -374,7 +374,8 @@ impl<'a> Round<'a> {
         let (record, came) =
             node.homes().with(row, |key| key.home.next(ballot, &base, &wishes, heard));
         node.steps().hear(record.stamp.step);
-        let accepted = owner::accept_own(node, row, summary, &mut own, &Kept::of(&record));
+        let kept = Kept::of(&record);
+        let accepted = owner::accept_own(node, row, summary, &mut own, &kept);
         let on_disk = match accepted {
             Ok(on_disk) => on_disk,
             Err(failure) => {
@@ -391,7 +392,7 @@ impl<'a> Round<'a> {
             Some(_) => came.next(),
             None => None,
         });
-        Ok((record, all.collect(), on_disk))
+        Ok((kept, all.collect(), on_disk))
     }
 
     /// The next answer of an owner.

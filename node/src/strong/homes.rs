@@ -1,7 +1,7 @@
 //! The keys of which this node is the home: who waits for each, and what is remembered of it beside its record.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::{Arc, Mutex, MutexGuard},
 };
 
@@ -25,7 +25,8 @@ pub(crate) struct Homes(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    keys: BTreeMap<Bytes, Key>,
+    /// Never gone through: the order would differ from run to run.
+    keys: HashMap<Bytes, Box<Key>>,
     /// Keys without a round, by when they came to that: longest idle first.
     idle: BTreeMap<u64, Bytes>,
     idle_operations: usize,
@@ -107,9 +108,9 @@ impl Homes {
         }
     }
 
-    /// Whether a key's next record may forget a transaction.
-    pub(super) fn has_finished(&self, row: &Bytes) -> bool {
-        self.state().keys.get(row).is_some_and(|key| key.home.has_finished())
+    /// Whether a key's next record may forget this transaction.
+    pub(super) fn has_finished(&self, row: &Bytes, transaction: u128) -> bool {
+        self.state().keys.get(row).is_some_and(|key| key.home.has_finished(transaction))
     }
 
     /// Somebody looks after a key that a transaction holds. `false`: somebody else does.
@@ -147,7 +148,7 @@ impl State {
         self.idle_operations += operations;
         while self.idle_operations > IDLE_OPERATIONS_MAX
             && let Some((_, row)) = self.idle.pop_first()
-            && let Some(Key { idle: Some((_, operations)), .. }) = self.keys.remove(&row)
+            && let Some((_, operations)) = self.keys.remove(&row).and_then(|key| key.idle)
         {
             self.idle_operations -= operations;
         }

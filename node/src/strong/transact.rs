@@ -256,7 +256,7 @@ pub(super) fn committed(node: &Arc<Node>, place: &Place, wish: &Wish, others: &[
         if transaction.tell(&home, &place.row, &others).await.is_ok() {
             // the key's next change forgets it. If there is none soon, that is a change by itself
             tokio::time::sleep(FORGET_AFTER).await;
-            if home.homes().has_finished(&place.row) {
+            if home.homes().has_finished(&place.row, transaction.id) {
                 drop(home::decide(&home, &place, None, later(&home, &place)).await);
             }
         }

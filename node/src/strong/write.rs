@@ -82,7 +82,7 @@ pub(super) async fn write(
                     Ok(decided) => return answer(node, &wish, decided, *tried),
                     Err(failure) => failure,
                 },
-                false => match hand_over(node, owner, &place, &request, due).await {
+                false => match Box::pin(hand_over(node, owner, &place, &request, due)).await {
                     Ok(reply) => return Ok(reply),
                     Err(failure) => failure,
                 },
@@ -119,9 +119,11 @@ async fn here(
         *tried |= decided.was_sent;
         match decided.came {
             Some(Err(Unanswerable::Held(holder))) => {
-                transact::wait_for(node, place, holder, wish, due).await?;
+                Box::pin(transact::wait_for(node, place, holder, wish, due)).await?;
             }
-            Some(Err(Unanswerable::Crowded)) => transact::tell_others(node, place, due).await?,
+            Some(Err(Unanswerable::Crowded)) => {
+                Box::pin(transact::tell_others(node, place, due)).await?
+            }
             Some(Ok(came))
                 if came.is_done()
                     && let Phase::Commit { others } = &wish.phase

@@ -75,10 +75,10 @@ impl Home {
         self.finished.push(transaction);
     }
 
-    /// Whether the next record may forget something.
+    /// Whether the next record may forget this transaction.
     #[must_use]
-    pub fn has_finished(&self) -> bool {
-        !self.finished.is_empty()
+    pub fn has_finished(&self, transaction: u128) -> bool {
+        self.finished.contains(&transaction)
     }
 
     /// How this node changes the key now, given its own copy and the era. `refused_by` is the highest ballot for which others have refused it:
