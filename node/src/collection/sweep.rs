@@ -11,6 +11,7 @@ use atoll_ring::Partition;
 use atoll_wire::{CollectStep, Shard, ShardFloors};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
+use tokio::time::Instant;
 
 use super::{
     NoAnswer, ask,
@@ -43,8 +44,13 @@ const EXPIRED_AT_ONCE: usize = 128;
 
 /// Sweeps the partitions in which there is something to do. For ever.
 pub(crate) async fn watch(node: Arc<Node>, period: Duration) {
-    let mut sweep =
-        Sweep { node: &node, rest: Duration::ZERO, expired: Vec::new(), all_expire: false };
+    let mut sweep = Sweep {
+        node: &node,
+        rest: Duration::ZERO,
+        rested_at: node.clock().now(),
+        expired: Vec::new(),
+        all_expire: false,
+    };
     let mut reclaimed_at = 0;
     loop {
         tokio::time::sleep(period / PASSES_PER_PERIOD).await;
@@ -64,8 +70,9 @@ pub(crate) async fn watch(node: Arc<Node>, period: Duration) {
 
 struct Sweep<'a> {
     node: &'a Arc<Node>,
-    /// The rest that is owed.
+    /// The rest that is owed, counted from `rested_at`.
     rest: Duration,
+    rested_at: Instant,
     /// Rows with an expired value that this node is to delete, and when that expired.
     expired: Vec<(Bytes, u64)>,
     /// Every member has been seen to run a version that deletes expired values.
@@ -76,6 +83,7 @@ impl Sweep<'_> {
     async fn pass(&mut self) -> Result<(), StoreError> {
         let node = self.node;
         let mut may_expire = None;
+        self.rested_at = node.clock().now();
         for partition in node.view().partitions().all() {
             let collects = has_tombstones_to_look_at(node, partition);
             let next_expiry = node.repair().trees.next_expiry_ms(partition);
@@ -176,9 +184,15 @@ impl Sweep<'_> {
         while deletes.next().await.is_some() {}
     }
 
+    /// Time that was spent waiting for others counts as rest. A busy node would else sweep slowest when it has most to remove.
     async fn rest(&mut self) {
+        let now = self.node.clock().now();
+        self.rest = self.rest.saturating_sub(now - std::mem::replace(&mut self.rested_at, now));
         match self.rest >= REST_MIN || self.node.disk().is_full() {
-            true => tokio::time::sleep(std::mem::take(&mut self.rest).max(REST_MIN)).await,
+            true => {
+                tokio::time::sleep(std::mem::take(&mut self.rest).max(REST_MIN)).await;
+                self.rested_at = self.node.clock().now();
+            }
             false => tokio::task::yield_now().await,
         }
     }
