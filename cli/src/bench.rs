@@ -103,7 +103,7 @@ pub fn failed(error: RunError) -> Failed {
         RunError::Connect(error) => cannot_connect(&error, None),
         RunError::Preload { error, .. } => {
             Failed::new(receipt::failure(Asked::Write, &error).exit, what)
-                .hint("atoll status; or --no-preload to run all the same")
+                .hint("atoll status; `bench run --no-preload` runs all the same")
         }
         RunError::History { ref error, .. } => match error.kind() {
             ErrorKind::AlreadyExists => Failed::new(Exit::Refused, what)

@@ -10,7 +10,7 @@ use std::time::Duration;
 use atoll_antientropy::Kind;
 use atoll_ring::{Epoch, NodeId, Token};
 use atoll_transport::{CallError, tls::DIAL_LIMIT};
-use atoll_wire::{Effect, Envelope, ErrorCode, Lane, Reply, Request, Role};
+use atoll_wire::{Effect, Envelope, ErrorCode, FrameError, Lane, Reply, Request, Role};
 use bytes::Bytes;
 use tokio::time::Instant;
 
@@ -191,6 +191,12 @@ impl Client {
                     }
                     tokio::time::sleep_until(deadline.min(Instant::now() + wait)).await;
                     refused = Some(RequestError::Failed(failure));
+                }
+                // no other node would take it either
+                Ok(Err(CallError::Unsendable(FrameError::TooLong { length, cap }))) => {
+                    let why =
+                        format!("a request has at most {cap} bytes, this one {length}; split it");
+                    return Err(RequestError::Limit(why));
                 }
                 Ok(Err(error)) if error.not_sent() || (repeatable && self.retries.take()) => {
                     tried.push((node.to_string(), error.to_string()));
