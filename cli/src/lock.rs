@@ -265,7 +265,7 @@ async fn show(which: Which, cluster: Option<&str>, format: Format) -> Result<()>
         schema: "atoll.lock/v1",
         key: &key,
         holder: &name,
-        token,
+        token: token.to_string(), // many readers of JSON would round the number
         ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX),
     };
     let said = format!(
@@ -286,7 +286,7 @@ async fn take_away(which: Which, cluster: Option<&str>, format: Format) -> Resul
     let Some(holder) = broken.map_err(|error| refused(&key, error))? else {
         return Err(Failed::new(Exit::NotFound, format!("the lock `{key}` is free")));
     };
-    let document = object! { schema: "atoll.lock-break/v1", key: &key, holder: &holder.name, token: holder.token };
+    let document = object! { schema: "atoll.lock-break/v1", key: &key, holder: &holder.name, token: holder.token.to_string() };
     let said = format!(
         "taken away from {}, which hears of it with its next word of life; what it does until then has token {}",
         holder.name, holder.token

@@ -84,6 +84,20 @@ fn a_dead_holder_keeps_nobody_waiting_for_ever() {
     assert_eq!(broken.wait().expect("it ran").code(), Some(14));
 }
 
+#[test]
+fn a_key_stays_with_its_first_lock() {
+    let testnet = with_locks(16_400);
+    let put_under = |lock: &str| {
+        let echo = ["lock", lock, "--bucket", "locks", "--", "sh", "-c", "echo $ATOLL_LOCK_TOKEN"];
+        let token = testnet.ok(&echo);
+        testnet.run(&["put", "page", "text", "--bucket", "locks", "--token", token.trim()])
+    };
+    assert_eq!(put_under("nightly").code, 0);
+    let refused = put_under("weekly");
+    assert!(refused.code == 8 && refused.stderr.contains("another lock"), "{refused:?}");
+    assert_eq!(put_under("nightly").code, 0);
+}
+
 /// A command whose lock is lost ends with all that it has started, also with what does not listen.
 #[test]
 fn nothing_goes_on_without_the_lock() {

@@ -3,13 +3,15 @@
 //! **No clock of a node decides anything.** Whoever wants a lock that is held watches it. If it stays as it is for its time to live, counted by the
 //! watcher from when it first saw it so, the watcher takes it, on condition of the revision that it saw: of several one succeeds.
 //!
-//! So a holder that was paused may believe too long that it still holds the lock. What protects is the **token**: the revision at which the lock was taken,
-//! which rises with each holder. Whatever is done under the lock names it, and whoever has seen a greater one refuses.
+//! So a holder that was paused may believe too long that it still holds the lock. What protects is the **token**, made of the revision at which the lock was taken
+//! and its [`LockNumber`]. It rises with each holder. Whatever is done under the lock names it, and whoever has seen a greater one refuses.
 //! (Lamport's tickets; Kleppmann, "How to do distributed locking", 2016, calls it fencing.)
 
 use std::time::Duration;
 
 use atoll_antientropy::Operation;
+use atoll_strong::LockNumber;
+use atoll_wire::bucket::DEFAULT_BUCKET;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -23,7 +25,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub struct Holder {
     /// What it calls itself.
     pub name: String,
-    /// The revision at which it took the lock: greater than that of any holder before.
+    /// Its fencing token: greater than that of any holder before.
     pub token: u64,
     /// It holds the lock for as long after its last word of life.
     pub ttl: Duration,
@@ -36,6 +38,7 @@ pub struct Lock<'a> {
     client: &'a Client,
     key: Bytes,
     options: Options,
+    number: LockNumber,
     holder: Holder,
     revision: u64,
     /// When the last word of life was sent that is known to have been heard.
@@ -106,6 +109,7 @@ impl Client {
             client: self,
             key: Bytes::copy_from_slice(key),
             options: options.clone(),
+            number: number(key, options),
             holder: Holder { name: name.to_owned(), token: 0, ttl, id: rand::random() },
             revision: 0,
             confirmed: Instant::now(),
@@ -122,12 +126,12 @@ impl Client {
             };
             let is_late = Instant::now() >= deadline;
             let free = match (state, seen.take()) {
-                (Some(Ok(found)), before) => match Holder::of(&found)? {
+                (Some(Ok(found)), before) => match Holder::of(&found, lock.number)? {
                     (revision, None) => revision,
                     // the answer to our own attempt was lost
                     (revision, Some(holder)) if holder.id == lock.holder.id => {
                         lock.heard_at(revision);
-                        return Ok(lock.taken());
+                        return lock.taken();
                     }
                     (_, Some(holder)) if before.is_some() && is_late => {
                         return Err(LockError::Held(holder));
@@ -150,7 +154,7 @@ impl Client {
                 (None, None) => continue,
             };
             match lock.put(free).await {
-                Ok(true) => return Ok(lock.taken()),
+                Ok(true) => return lock.taken(),
                 Ok(false) => {} // somebody was faster
                 Err(error) if is_late || is_final(&error) => {
                     return Err(lock.given_up(error).await);
@@ -172,7 +176,8 @@ impl Client {
     ) -> Result<Option<Holder>, LockError> {
         let mut meant = None;
         loop {
-            let (revision, holder) = Holder::of(&self.read(key, options).await?)?;
+            let (revision, holder) =
+                Holder::of(&self.read(key, options).await?, number(key, options))?;
             let Some(holder) = holder else { return Ok(None) };
             if *meant.get_or_insert(holder.id) != holder.id {
                 return Err(LockError::Held(holder));
@@ -204,7 +209,7 @@ impl Client {
         key: &[u8],
         options: &Options,
     ) -> Result<Option<Holder>, LockError> {
-        Ok(Holder::of(&self.read(key, options).await?)?.1)
+        Ok(Holder::of(&self.read(key, options).await?, number(key, options))?.1)
     }
 }
 
@@ -239,7 +244,7 @@ impl Lock<'_> {
                 Err(error) => return Err(error),
             }
             // a word of life that nobody waited for may have been heard
-            match Holder::of(&self.client.read(&self.key, &self.options).await?) {
+            match Holder::of(&self.client.read(&self.key, &self.options).await?, self.number) {
                 Ok((revision, Some(holder)))
                     if holder.id == self.holder.id && revision != self.revision =>
                 {
@@ -269,7 +274,7 @@ impl Lock<'_> {
         }
         // the answer that it was done may have been lost, now or earlier: the key says whose name is there, and since when
         let found = self.client.read(&self.key, &self.options).await?;
-        match Holder::of(&found) {
+        match Holder::of(&found, self.number) {
             Ok((now, Some(holder))) if holder.id == self.holder.id => {
                 if now == revision {
                     return Err(error); // nothing was heard
@@ -288,9 +293,14 @@ impl Lock<'_> {
     }
 
     /// The lock is ours from now on.
-    fn taken(mut self) -> Self {
-        self.holder.token = self.revision;
-        self
+    fn taken(mut self) -> Result<Self, LockError> {
+        let Some(token) = self.number.token(self.revision) else {
+            let why =
+                "the lock's revision is too great for a token: a node's clock was centuries ahead";
+            return Err(RequestError::Limit(why.into()).into());
+        };
+        self.holder.token = token;
+        Ok(self)
     }
 
     /// Leaves nothing behind, if anything was tried.
@@ -303,34 +313,41 @@ impl Lock<'_> {
 }
 
 impl Holder {
-    /// As the value of the key: `lock TOKEN TTL_MS ID NAME`. The first value has no token yet: it is the value's revision.
+    /// As the value of the key: `lock TOKEN TTL_MS ID NAME`. The first value has no token yet: it follows from the value's revision.
     fn encode(&self) -> String {
         format!("lock {} {} {:016x} {}", self.token, self.ttl.as_millis(), self.id, self.name)
     }
 
     /// What a read says of a lock: its revision, and who holds it.
-    fn of(found: &ReadReply) -> Result<(u64, Option<Holder>), LockError> {
+    fn of(found: &ReadReply, number: LockNumber) -> Result<(u64, Option<Holder>), LockError> {
         let Reading::Strong { revision, value } = &found.reading else {
             return Err(LockError::NoLock { revision: 0 });
         };
         let revision = *revision;
         let Some(value) = value else { return Ok((revision, None)) };
-        let holder =
-            std::str::from_utf8(value).ok().and_then(|text| Holder::decode(text, revision));
+        let holder = std::str::from_utf8(value)
+            .ok()
+            .and_then(|text| Holder::decode(text, number.token(revision)?));
         match holder {
             Some(holder) => Ok((revision, Some(holder))),
             None => Err(LockError::NoLock { revision }),
         }
     }
 
-    fn decode(text: &str, revision: u64) -> Option<Holder> {
+    fn decode(text: &str, first_token: u64) -> Option<Holder> {
         let mut words = text.strip_prefix("lock ")?.splitn(4, ' ');
         let token = words.next()?.parse().ok()?;
         let ttl = Duration::from_millis(words.next()?.parse().ok()?);
         let id = u64::from_str_radix(words.next()?, 16).ok()?;
-        let token = if token == 0 { revision } else { token };
+        let token = if token == 0 { first_token } else { token };
         Some(Holder { name: words.next()?.to_owned(), token, ttl, id })
     }
+}
+
+/// The number of a lock, whether its bucket is given as `name` or as `name@id`.
+fn number(key: &[u8], options: &Options) -> LockNumber {
+    let bucket = options.bucket.as_deref().unwrap_or(DEFAULT_BUCKET);
+    LockNumber::of(bucket.split_once('@').map_or(bucket, |(name, _)| name), key)
 }
 
 fn is_other_revision(error: &RequestError) -> bool {
@@ -356,7 +373,7 @@ fn is_final(error: &RequestError) -> bool {
 mod tests {
     use super::*;
 
-    /// A holder comes back as it was written, whatever it calls itself; its first value has its own revision for a token.
+    /// A holder comes back as it was written, whatever it calls itself; its first value has the token of its own revision.
     #[test]
     fn a_holder_comes_back() {
         let ttl = Duration::from_secs(15);

@@ -12,7 +12,9 @@ use std::{sync::Arc, time::Duration};
 
 use atoll_antientropy::{Increment, Operation, Refused};
 use atoll_ring::NodeId;
-use atoll_strong::{Change, Condition, Outcome as Came, Phase, Request as Wish, Unanswerable};
+use atoll_strong::{
+    Change, Condition, LockNumber, Outcome as Came, Phase, Request as Wish, Unanswerable,
+};
 use atoll_wire::{
     Agreement, Deed, Effect, ErrorCode, Failure, Lane, Receipt, Reply, Request, Stored,
     StrongWrite, ViewQuery, Write,
@@ -311,9 +313,16 @@ fn answer(node: &Node, wish: &Wish, decided: Decided, tried: bool) -> Result<Rep
         Some(Err(held @ (Unanswerable::Held(_) | Unanswerable::Crowded))) => {
             unreachable!("it was waited for: {held:?}")
         }
+        Some(Ok(Came::Outdated { token })) if LockNumber::differs(wish.token, token) => {
+            let detail = format!(
+                "token {} is from another lock than {token}, which the key has seen; nothing was changed. A key stays with its first lock: take that one (its tokens end in the same three digits), or use another key",
+                wish.token
+            );
+            Err(refuse(ErrorCode::TokenTooOld, detail, agreed.revision, receipt))
+        }
         Some(Ok(Came::Outdated { token })) => {
             let detail = format!(
-                "token {} was shown, and the key has seen {token}: the lock is somebody else's by now, or the key is used under another lock; nothing was changed",
+                "token {} was shown, and the key has seen {token}: the lock is somebody else's by now; nothing was changed",
                 wish.token
             );
             Err(refuse(ErrorCode::TokenTooOld, detail, agreed.revision, receipt))

@@ -22,6 +22,7 @@
 //! | [`Home`], [`Promises`] | the node that changes a key | `home.rs` |
 //! | [`Reading`] | a read: the same from a majority, or it is brought there first | `reading.rs` |
 //! | [`Phase`], [`Intent`] | several keys changed as one | `transaction.rs` |
+//! | [`LockNumber`] | fencing tokens, and which lock they are from | `token.rs` |
 //! | [`Majority`], [`Recovery`] | enough owners, in both sets while the partition moves; enough others for one that has lost its memory | `majority.rs` |
 //!
 //! **Not here**: messages, disks, time. Whoever drives these types has to keep four promises, and `tests/histories` breaks each of them to see that it
@@ -65,6 +66,7 @@ mod majority;
 mod reading;
 mod record;
 mod request;
+mod token;
 mod transaction;
 
 pub use acceptor::{Acceptor, Refused, Stamped};
@@ -74,4 +76,5 @@ pub use majority::{Majority, Recovery, Verdict};
 pub use reading::{Reading, Step};
 pub use record::{Glance, Record};
 pub use request::{Change, Condition, Outcome, Phase, Request, Unanswerable};
+pub use token::LockNumber;
 pub use transaction::{Committed, Intent, Standing};

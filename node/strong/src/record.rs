@@ -5,7 +5,9 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{Ballot, Change, Condition, Outcome, Request, Stamp, transaction::Transactions};
+use crate::{
+    Ballot, Change, Condition, LockNumber, Outcome, Request, Stamp, transaction::Transactions,
+};
 
 /// The value of a key, and what was done to it lately.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -149,7 +151,7 @@ impl Record {
             return outcome;
         }
         let step = self.take_step(heard);
-        self.token = self.token.max(request.token);
+        self.keep_token(request.token);
         self.change(value, outcome);
         self.remembered.push_back((request.id, step, outcome));
         outcome
@@ -165,7 +167,9 @@ impl Record {
     /// What comes of a request if this is its step, and the value that it makes, if it makes one.
     pub(crate) fn judge(&self, request: &Request, step: u64) -> (Outcome, Option<Option<Bytes>>) {
         let (revision, token) = (self.revision, self.token);
-        if request.token != 0 && request.token < token {
+        if request.token != 0
+            && (request.token < token || LockNumber::differs(request.token, token))
+        {
             return (Outcome::Outdated { token }, None);
         }
         let is_met = match request.condition {
@@ -190,10 +194,18 @@ impl Record {
 
     /// Keeps a token that came with something that was refused: whoever comes with an older one has lost the lock.
     pub(crate) fn see_token(&mut self, token: u64, heard: u64) {
-        if token > self.token {
+        if self.keep_token(token) {
             self.take_step(heard);
+        }
+    }
+
+    /// Keeps a greater token, unless it is from another lock. Whether it was kept.
+    pub(crate) fn keep_token(&mut self, token: u64) -> bool {
+        let is_newer = token > self.token && !LockNumber::differs(token, self.token);
+        if is_newer {
             self.token = token;
         }
+        is_newer
     }
 
     /// The number of the next operation: above all that anybody has heard of.

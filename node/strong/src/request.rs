@@ -143,7 +143,7 @@ pub enum Outcome {
         /// Of the value; 0: there never was one.
         revision: u64,
     },
-    /// The key has seen a greater token: whoever asks has lost the lock. Nothing has changed.
+    /// The key has seen a greater token, so whoever asks has lost the lock; or one of another lock. Nothing has changed.
     Outdated {
         /// That token.
         token: u64,

@@ -229,7 +229,7 @@ impl Record {
             self.see_token(request.token, heard);
         } else {
             self.take_step(heard);
-            self.token = self.token.max(request.token);
+            self.keep_token(request.token);
             let anchor = anchor.clone();
             self.transactions.intent = Some(Intent { id, since, anchor, value, outcome });
         }
@@ -251,7 +251,7 @@ impl Record {
         }
         let (outcome, value) = self.judge(request, self.next_step(heard));
         let (id, step) = (request.id, self.take_step(heard));
-        self.token = self.token.max(request.token);
+        self.keep_token(request.token);
         self.change(value, outcome);
         if outcome.is_done() && !others.is_empty() {
             let others = others.to_vec();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use atoll_antientropy::{Increment, Operation};
 use atoll_ring::NodeId;
-use atoll_strong::Condition;
+use atoll_strong::{Condition, LockNumber};
 use atoll_wire::{
     Agreement, Effect, ErrorCode, Failure, Part, Reply, Request, Stored, StrongWrite, Transact,
     Write, limits::TRANSACTION_KEYS_MAX,
@@ -226,4 +226,34 @@ async fn an_older_token_is_refused() {
     let failure = bucket.transact(N[1], &[late, part("other", Condition::None, by(1))]).await;
     assert_eq!(failure.expect_err("so does a transaction").code, ErrorCode::TokenTooOld);
     assert_eq!(bucket.number(N[2], "other").await, 0);
+}
+
+/// Smaller or greater, alone or at either place in a transaction. It is not recorded, so the holder of the key's own lock goes on.
+#[tokio::test(start_paused = true)]
+async fn a_token_of_another_lock_is_refused() {
+    let cluster = Cluster::start(3).await;
+    let bucket = Strong::create(&cluster).await;
+    let token =
+        |lock: &[u8], revision| LockNumber::of("locks", lock).token(revision).expect("small");
+    let own = token(b"nightly", 20);
+    bucket.under(N[0], "page", "plain", 7).await.expect("nobody came before");
+    bucket.under(N[0], "page", "own", own).await.expect("a plain number names no lock");
+    for token in [token(b"weekly", 10), token(b"weekly", 30)] {
+        let page = Part { token, ..part("page", Condition::None, text("foreign")) };
+        let other = part("other", Condition::None, by(1));
+        for answer in [
+            bucket.under(N[1], "page", "foreign", token).await.map(drop),
+            bucket.transact(N[1], &[page.clone(), other.clone()]).await.map(drop),
+            bucket.transact(N[1], &[other, page]).await.map(drop),
+        ] {
+            let failure = answer.expect_err("the key has a lock");
+            assert_eq!(
+                (failure.code, failure.effect),
+                (ErrorCode::TokenTooOld, Effect::NotApplied)
+            );
+            assert!(failure.detail.contains("from another lock"), "{failure}");
+        }
+        bucket.assert_is(N[2], "page", "own").await;
+        bucket.under(N[2], "page", "own", own).await.expect("its token is still the greatest");
+    }
 }

@@ -7,6 +7,7 @@
 use std::{cell::RefCell, time::Duration};
 
 use atoll_check::history::strong::{If, Says, Wish};
+use atoll_strong::LockNumber;
 use atoll_transport::rng::SeededRng;
 
 use crate::{strong::Client, world::World};
@@ -41,13 +42,13 @@ impl Worker {
     pub async fn run(mut self, world: &RefCell<World>) {
         while !world.borrow().is_over {
             self.rest(TTL_MS).await;
-            if let Some(token) = self.take(world).await {
-                self.work(world, token).await;
+            if let Some(revision) = self.take(world).await {
+                self.work(world, revision).await;
             }
         }
     }
 
-    /// Takes the lock if it is free, or its holder silent. Gives the token.
+    /// Takes the lock if it is free, or its holder silent. Gives its new revision.
     async fn take(&mut self, world: &RefCell<World>) -> Option<u64> {
         let (revision, holder) = self.look(world).await?;
         if holder.is_some() {
@@ -68,8 +69,8 @@ impl Worker {
     }
 
     /// Does some work under the lock, and gives it back if it is still there.
-    async fn work(&mut self, world: &RefCell<World>, token: u64) {
-        self.client.token = Some(token);
+    async fn work(&mut self, world: &RefCell<World>, revision: u64) {
+        self.client.token = LockNumber::of("strong", b"lock").token(revision);
         for _ in 0..self.chance.between(1, 5) {
             let is_asleep = self.chance.happens(200);
             self.rest(if is_asleep { 10 * TTL_MS } else { TTL_MS / 5 }).await;
@@ -80,7 +81,7 @@ impl Worker {
             }
         }
         self.client.token = None;
-        self.client.ask(world, LOCK, Wish::Delete(If::Revision(token))).await;
+        self.client.ask(world, LOCK, Wish::Delete(If::Revision(revision))).await;
     }
 
     async fn rest(&mut self, below_ms: u64) {

@@ -1,0 +1,77 @@
+//! Fencing tokens: numbers that rise with each holder of a lock, and say which lock that is.
+//!
+//! ```text
+//!   1 000000000000042 098      10^18 + 1000 * revision + lock number
+//!     │               └─ a hash of the lock's bucket name and key
+//!     └─ the revision at which the lock was taken
+//! ```
+//!
+//! Revisions go on from the clock, in microseconds, once a node has lost its memory. That takes 51 bits, so a token cannot stay
+//! below 2^53. The lock number comes last for that reason: a system that rounds tokens to floating point still tells two holders
+//! apart (until the year 2084). A token fits a signed 64-bit integer until 2230.
+//!
+//! A number below 10^18 names no lock, and is compared by size alone.
+
+/// Stands for a lock in its tokens. One pair of locks in 1000 has the same.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LockNumber(u64);
+
+impl LockNumber {
+    /// The number of the lock at a key of the bucket with this name. Keys store it, so the hash must never change.
+    #[must_use]
+    pub fn of(bucket: &str, key: &[u8]) -> LockNumber {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(bucket.as_bytes()).update(&[0]).update(key); // no name has a control character
+        let first = *hasher.finalize().as_bytes().first_chunk().expect("32 bytes");
+        LockNumber(u64::from_be_bytes(first) % LOCK_NUMBERS)
+    }
+
+    /// The token of the holder that took the lock at this revision; `None` if it does not fit 64 bits.
+    #[must_use]
+    pub fn token(self, revision: u64) -> Option<u64> {
+        revision.checked_mul(LOCK_NUMBERS)?.checked_add(TOKEN_MIN + self.0)
+    }
+
+    /// Whether two tokens are known to be from different locks.
+    #[must_use]
+    pub fn differs(token: u64, other: u64) -> bool {
+        token.min(other) >= TOKEN_MIN && token % LOCK_NUMBERS != other % LOCK_NUMBERS
+    }
+}
+
+const LOCK_NUMBERS: u64 = 1000;
+
+/// The smallest token that names a lock.
+const TOKEN_MIN: u64 = 10_u64.pow(18);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const YEAR_US: u64 = 31_556_952_000_000;
+
+    fn token(bucket: &str, key: &str, revision: u64) -> u64 {
+        LockNumber::of(bucket, key.as_bytes()).token(revision).expect("it fits")
+    }
+
+    /// Also when revisions go on from the clock, and for a system that compares in floating point.
+    #[test]
+    fn tokens_of_one_lock_rise() {
+        let starts = [1, (2026 - 1970) * YEAR_US, (2084 - 1970) * YEAR_US];
+        let revisions = starts.into_iter().flat_map(|start| start..start + 1000);
+        let tokens: Vec<u64> = revisions.map(|revision| token("locks", "a", revision)).collect();
+        assert!(tokens.is_sorted_by(|one, next| (*one as f64) < (*next as f64)));
+        assert!(!tokens.iter().any(|token| LockNumber::differs(*token, tokens[0])));
+        assert!(i64::try_from(token("locks", "a", (2230 - 1970) * YEAR_US)).is_ok());
+        assert_eq!(LockNumber(0).token(u64::MAX / 1000), None);
+    }
+
+    #[test]
+    fn a_token_names_bucket_and_key() {
+        let nightly = token("locks", "nightly", 42);
+        assert!(LockNumber::differs(nightly, token("locks", "weekly", 42)));
+        assert!(LockNumber::differs(nightly, token("jobs", "nightly", 42)));
+        assert!(!LockNumber::differs(nightly, 7) && !LockNumber::differs(7, 9));
+        assert_eq!(nightly, 1_000_000_000_000_042_098);
+    }
+}
