@@ -11,6 +11,7 @@ use atoll_wire::{
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
+use tokio::time::Instant;
 
 use crate::{
     bucket::Bucket,
@@ -478,4 +479,29 @@ async fn a_frozen_ring_holds_up_only_an_owner_without_memory() {
         assert_eq!(bucket.get(N[0], "seat").await.is_err(), is_frozen);
         cluster.rejoin(N[1]);
     }
+}
+
+/// The requests of `Client::lock` and `Lock::release`, timed on slow links. The home's first change of the key needs promises, too.
+#[tokio::test(start_paused = true)]
+async fn a_free_lock_takes_two_round_trips_and_its_release_one() {
+    const ROUND_TRIP: Duration = Duration::from_millis(100);
+    let cluster = Cluster::start(3).await;
+    let bucket = Strong::create(&cluster).await;
+    let owners = bucket.0.owners("lock");
+    for from in &owners {
+        owners.iter().for_each(|to| cluster.network.slow(*from, *to, ROUND_TRIP / 2));
+    }
+    let trips = |since: Instant| since.elapsed().as_millis() / ROUND_TRIP.as_millis();
+    let lock_and_release = async |via| {
+        let begun = Instant::now();
+        let (free, _) = bucket.get(via, "lock").await.expect("up");
+        let (held, _) =
+            bucket.done(via, "lock", put("ann").only_if(Condition::Revision(free))).await;
+        let (to_lock, begun) = (trips(begun), Instant::now());
+        bucket.done(via, "lock", wanted(Operation::Clear).only_if(Condition::Revision(held))).await;
+        (to_lock, trips(begun))
+    };
+    assert_eq!(lock_and_release(owners[0]).await, (3, 1), "the first use");
+    assert_eq!(lock_and_release(owners[0]).await, (2, 1));
+    assert_eq!(lock_and_release(owners[1]).await, (3, 2), "handed over to the home");
 }
