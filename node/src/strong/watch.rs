@@ -32,6 +32,7 @@ use crate::{
     coordinate::{HOP_LIMIT, Place, trace::Traced},
     node::{Due, Node, failed},
     replica::fence,
+    testing::mutation::{self, Mutation},
 };
 
 /// Who may wait at the same time, for all keys together. A few KiB each.
@@ -146,6 +147,9 @@ impl Watches {
         let keys = self.keys();
         let Some(watched) = keys.get(row) else { return 0 };
         let is_news = watched.shown.send_if_modified(|shown| {
+            if mutation::is_on(Mutation::WatchKeepsFirst) && matches!(shown, Some(Ok(_))) {
+                return false;
+            }
             let is_known = matches!((&*shown, &found), (Some(Ok(known)), Ok(found))
                 if revision(known) == revision(found));
             *shown = Some(found);
@@ -161,6 +165,7 @@ impl Watches {
 
 /// Answers when a key has a newer revision than this one; shortly before time is over with what there is.
 pub(crate) async fn newer(node: Arc<Node>, get: Get, than: u64, due: Due) -> Reply {
+    let than = than.saturating_sub(mutation::is_on(Mutation::WatchRepeats).into());
     match try_newer(&node, get, than, due).await {
         Ok(found) => Reply::Found(found),
         Err(failure) => failed(failure),

@@ -99,6 +99,10 @@ pub enum Mutation {
     CheckWithoutHold,
     /// The token of a lock is not compared.
     IgnoreToken,
+    /// A watcher is woken with the revision that it has already.
+    WatchRepeats,
+    /// What a node has shown of a watched key is never replaced.
+    WatchKeepsFirst,
     /// A tombstone is removed after a while, whoever has it.
     GracePeriod,
     /// A tombstone is removed when some of its events are under the floor.
@@ -125,7 +129,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All of them.
-    pub const ALL: [Mutation; 56] = [
+    pub const ALL: [Mutation; 58] = [
         Mutation::SkipFsync,
         Mutation::ReuseDot,
         Mutation::DotOutsideTurn,
@@ -171,6 +175,8 @@ impl Mutation {
         Mutation::ReadPastIntent,
         Mutation::CheckWithoutHold,
         Mutation::IgnoreToken,
+        Mutation::WatchRepeats,
+        Mutation::WatchKeepsFirst,
         Mutation::GracePeriod,
         Mutation::CollectPartlyCovered,
         Mutation::IgnoreHints,

@@ -47,6 +47,8 @@ pub struct Figures {
     pub transactions: u64,
     /// Changes under a lock that were refused, because somebody else had it by then.
     pub fenced: u64,
+    /// Newer states that watchers were shown.
+    pub watched: u64,
     /// Requests of a session that nobody could satisfy.
     pub not_satisfied: u64,
     /// Changes of the ring that an operator made.
@@ -93,6 +95,7 @@ impl Figures {
         self.strong_reads += other.strong_reads;
         self.transactions += other.transactions;
         self.fenced += other.fenced;
+        self.watched += other.watched;
         self.not_satisfied += other.not_satisfied;
         self.ring_changes += other.ring_changes;
         self.ring_refused += other.ring_refused;
@@ -146,8 +149,8 @@ impl fmt::Display for Figures {
         )?;
         writeln!(
             f,
-            "  strong keys           {} changes, {} reads, {} transactions; {} refused whose lock was lost",
-            self.strong_writes, self.strong_reads, self.transactions, self.fenced
+            "  strong keys           {} changes, {} reads, {} transactions; {} refused whose lock was lost; {} shown to watchers",
+            self.strong_writes, self.strong_reads, self.transactions, self.fenced, self.watched
         )?;
         writeln!(
             f,

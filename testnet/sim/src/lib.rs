@@ -30,4 +30,5 @@ pub mod recorder;
 pub mod run;
 pub mod session;
 pub mod strong;
+pub mod watch;
 pub mod world;

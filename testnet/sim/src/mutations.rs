@@ -82,6 +82,8 @@ pub fn word(mutation: Mutation) -> &'static str {
         Mutation::ReadPastIntent => "read-past-intent",
         Mutation::CheckWithoutHold => "check-without-hold",
         Mutation::IgnoreToken => "ignore-token",
+        Mutation::WatchRepeats => "watch-repeats",
+        Mutation::WatchKeepsFirst => "watch-keeps-first",
         Mutation::GracePeriod => "grace-period",
         Mutation::CollectPartlyCovered => "collect-partly-covered",
         Mutation::IgnoreHints => "ignore-hints",
@@ -134,6 +136,11 @@ pub fn is_of_strong(mutation: Mutation) -> bool {
     place(mutation) == Where::Strong
 }
 
+/// Whether a bug is one of watches: others are looked for without watchers.
+pub fn is_of_watches(mutation: Mutation) -> bool {
+    matches!(mutation, Mutation::WatchRepeats | Mutation::WatchKeepsFirst)
+}
+
 /// Where this one is looked for.
 pub fn place(mutation: Mutation) -> Where {
     match mutation {
@@ -165,6 +172,8 @@ pub fn place(mutation: Mutation) -> Where {
         | Mutation::CancelHereOnly
         | Mutation::ReadPastIntent
         | Mutation::CheckWithoutHold
+        | Mutation::WatchRepeats
+        | Mutation::WatchKeepsFirst
         | Mutation::IgnoreToken => Where::Strong,
         Mutation::GracePeriod | Mutation::SkipComparison => Where::Collection,
         Mutation::CollectPartlyCovered

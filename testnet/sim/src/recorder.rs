@@ -49,6 +49,11 @@ impl Recorder {
         u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
+    /// The history so far.
+    pub fn events(&self) -> &[Event] {
+        &self.events
+    }
+
     /// Something happened.
     pub fn say(&mut self, what: impl fmt::Display) {
         let (now, sent) = (self.now_us(), self.network.traffic().sent);

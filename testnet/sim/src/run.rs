@@ -31,12 +31,12 @@ use crate::{
     faults::Kind,
     figures::Figures,
     kinds, locks,
-    mutations::{Where, is_of_strong, place},
+    mutations::{Where, is_of_strong, is_of_watches, place},
     nemesis::Nemesis,
     operator::Operator,
     recorder::{Record, Recorder},
     session::{CLIENTS_FROM, Session},
-    strong,
+    strong, watch,
     world::World,
 };
 
@@ -134,6 +134,7 @@ async fn story(seed: u64, settings: &Settings) -> Verdict {
         all_kinds && settings.mutation.is_none_or(is_of_strong) && !drawn.contains(&Kind::Twin); // the log in memory knows one process of each node
     // not in the searches for other bugs of strong keys, for the same reason
     let has_locks = has_strong && settings.mutation.is_none_or(|one| one == Mutation::IgnoreToken);
+    let has_watchers = has_strong && settings.mutation.is_none_or(is_of_watches);
     let fault_pause_ms = chance.of(&[800, 2500, 6000]);
     let session_pause_ms = chance.of(&[100, 400, 1200]);
     let phase = Duration::from_secs(chance.of(&[20, 30, 40, 90]));
@@ -167,7 +168,8 @@ async fn story(seed: u64, settings: &Settings) -> Verdict {
     let clients = sessions + 2 + if all_kinds { kinds::CLIENTS + 1 } else { 0 };
     let first_of_strong = clients;
     let first_of_locks = clients + if has_strong { strong::CLIENTS + 1 } else { 0 };
-    let clients = first_of_locks + if has_locks { locks::CLIENTS } else { 0 };
+    let first_watcher = first_of_locks + if has_locks { locks::CLIENTS } else { 0 };
+    let clients = first_watcher + if has_watchers { watch::CLIENTS } else { 0 };
     let mut mischief = Nemesis::new(chance.split(), drawn, fault_pause_ms, clients);
     let number = NodeId(CLIENTS_FROM + sessions + 1);
     let ring_pause_ms = chance.of(&[300, 1500, 5000]);
@@ -220,26 +222,30 @@ async fn story(seed: u64, settings: &Settings) -> Verdict {
         buckets::make_strong(&world, NodeId(CLIENTS_FROM + first_of_strong)).await;
     }
     let until = Instant::now() + phase;
-    let faults = async {
-        mischief.run(&world, until).await;
-        mischief.end(&world).await;
-        world.borrow_mut().is_over = true;
-    };
-    let changing = async {
+    let to_the_end = async {
+        let faults = async {
+            mischief.run(&world, until).await;
+            mischief.end(&world).await;
+            world.borrow_mut().is_over = true;
+        };
+        let changing = async {
+            if changes {
+                operator.run(&world).await;
+            }
+        };
+        let asked = join_all(asking.into_iter().map(|session| session.run(&world)));
+        let counting = join_all(of_kinds.into_iter().map(|client| client.run(&world)));
+        let agreeing = join_all(of_strong.into_iter().map(|client| client.run(&world)));
+        let locking = join_all(of_locks.into_iter().map(|worker| worker.run(&world)));
+        let agreeing = join(agreeing, locking);
+        join5(faults, changing, asked, counting, agreeing).await;
         if changes {
-            operator.run(&world).await;
+            come_to_rest(&world, &mut mischief, &mut operator).await;
         }
+        settle(&world, &mut mischief, last).await;
     };
-    let asked = join_all(asking.into_iter().map(|session| session.run(&world)));
-    let counting = join_all(of_kinds.into_iter().map(|client| client.run(&world)));
-    let agreeing = join_all(of_strong.into_iter().map(|client| client.run(&world)));
-    let locking = join_all(of_locks.into_iter().map(|worker| worker.run(&world)));
-    let agreeing = join(agreeing, locking);
-    join5(faults, changing, asked, counting, agreeing).await;
-    if changes {
-        come_to_rest(&world, &mut mischief, &mut operator).await;
-    }
-    settle(&world, &mut mischief, last).await;
+    let of_watchers = SeededRng::of_seed(SeededRng::of_seed(seed ^ 0x3a7c).draw());
+    watch::during(Box::pin(to_the_end), &world, of_watchers, first_watcher..clients).await;
 
     let mut world = world.into_inner();
     world.dump();
