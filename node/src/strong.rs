@@ -23,8 +23,8 @@
 //! it has to have heard what the others have ([`crate::repair::doubt`]).
 
 use atoll_antientropy::{Agreed, Kind, State};
-use atoll_ring::{NodeId, Partition, QuorumRequest};
-use atoll_strong::{Glance, Record, Stamp, Stamped};
+use atoll_ring::{NodeId, Owners, Partition, QuorumRequest};
+use atoll_strong::{Glance, Majority, Record, Stamp, Stamped};
 use atoll_wire::{BucketId, ErrorCode, Failure, Outcome, ReplicaReport};
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -35,6 +35,7 @@ use crate::{
     node::Local,
     replica::buckets::of_row,
     storage::rows,
+    testing::mutation::{self, Mutation},
 };
 
 pub(crate) mod home;
@@ -128,6 +129,14 @@ pub(crate) fn forgotten(node: &Local) -> impl Iterator<Item = Partition> {
             owners.contains(me) && !node.doubt().has_heard_enough(me, *partition, owners)
         })
     })
+}
+
+/// The votes that a change needs.
+fn majority(owners: Owners<'_>) -> Majority {
+    match mutation::is_on(Mutation::OneMajority) {
+        true => Majority::among(Owners::One(&owners.all())),
+        false => Majority::among(owners),
+    }
 }
 
 /// Refuses levels: there is nothing to choose.

@@ -20,6 +20,7 @@ use crate::{
     membership::{self, catch_up},
     node::{Local, Node},
     storage::{Space, StoreError, Write, commit::Disk, meta, rows},
+    testing::mutation::{self, Mutation},
 };
 
 /// How long the view may take in which the new number stands.
@@ -74,6 +75,10 @@ pub(crate) async fn renew(node: &Arc<Node>) -> Result<(), String> {
     let Some(last) = node.view().member(me).map(|member| member.incarnation) else {
         return Err("it is no member any more".into());
     };
+    if mutation::is_on(Mutation::KeepEra) {
+        node.vote_as(Some(last.into()));
+        return Ok(());
+    }
     let incarnation = last + 1;
     let epoch = propose(node, Command::Incarnation { node: me, incarnation }).await?;
     catch_up::reached(node, epoch, node.clock().now() + VIEW_LIMIT).await;

@@ -29,7 +29,10 @@ use atoll_wire::{Ack, limits::TIMEOUT_MS_MAX};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use tokio::{sync::Notify, time::Instant};
 
-use crate::storage::{Space, StoreError, Write, commit::Disk, meta, rows};
+use crate::{
+    storage::{Space, StoreError, Write, commit::Disk, meta, rows},
+    testing::mutation::{self, Mutation},
+};
 
 /// Keys in doubt by themselves, at most: their names are in memory. Past that a damaged record puts its whole partition in
 /// doubt. A disk that damages so many has more to tell us than their names.
@@ -278,6 +281,9 @@ impl Doubt {
         let Some(unheard) = state.unheard.get(&partition) else { return true };
         let mut recovery = Recovery::of(me, owners);
         let heard = owners.all().into_iter().filter(|owner| !unheard.contains(owner));
+        if mutation::is_on(Mutation::VoteAfterOne) {
+            return heard.into_iter().any(|owner| owner != me);
+        }
         heard.for_each(|owner| recovery.copied(owner));
         recovery.is_over()
     }

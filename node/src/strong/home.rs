@@ -198,7 +198,7 @@ impl<'a> Round<'a> {
 
     /// A failure with what it has left behind.
     fn as_is(&self, failure: Failure) -> Failure {
-        match self.is_sent {
+        match self.is_sent && !mutation::is_on(Mutation::RefusedIsNotApplied) {
             true => Failure { effect: Effect::Unknown, ..failure },
             false => failure,
         }
@@ -251,7 +251,9 @@ impl<'a> Round<'a> {
             (me, if kept { Vote::Accepted } else { Vote::Refused(Outcome::Refused) })
         }));
         let (mut majority, mut has_voted) = (votes.majority, false);
-        while majority.verdict() == Verdict::Pending {
+        let is_early = mutation::is_on(Mutation::EarlyNotMet)
+            && matches!(all[..], [Some(Ok(Came::NotMet { .. }))]);
+        while majority.verdict() == Verdict::Pending && !is_early {
             let (owner, vote) = self.hear(&mut votes.steps, &place, due, &mut reports).await?;
             has_voted |= owner == me;
             match vote {
@@ -281,7 +283,7 @@ impl<'a> Round<'a> {
     /// Refuses at once what too few owners could accept. Nothing was done then.
     fn can_be_won(&self, place: &Place, reports: &mut Reports) -> Result<(), Stop> {
         let owners = place.owners(place.bucket_n());
-        let mut majority = Majority::among(owners);
+        let mut majority = super::majority(owners);
         let now = self.node.clock().now();
         for owner in owners.all() {
             if owner != self.node.id() && self.node.failure_detector().is_down(owner) {
@@ -449,7 +451,7 @@ impl Votes {
         question: impl Fn(NodeId) -> Request,
     ) -> Votes {
         let owners = place.owners(place.bucket_n());
-        let mut majority = Majority::among(owners);
+        let mut majority = super::majority(owners);
         let (steps, now) = (FuturesUnordered::new(), node.clock().now());
         for owner in owners.all().into_iter().filter(|owner| *owner != node.id()) {
             if node.failure_detector().is_down(owner) {

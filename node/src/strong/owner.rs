@@ -80,6 +80,9 @@ pub(crate) fn copied(node: &Local, row: &Bytes, record: Kept) -> Result<Vec<Writ
     let (summary, mut own) = copy_of(before(node, row, |_| None)?);
     let stamp = own.record().stamp();
     node.steps().hear(record.stamp().step);
+    if mutation::is_on(Mutation::CopyObeysPromise) && record.stamp().ballot < own.promised() {
+        return Ok(Vec::new());
+    }
     own.copy(&record);
     if own.record().stamp() == stamp && summary.is_some() {
         return Ok(Vec::new());

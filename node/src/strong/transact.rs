@@ -240,6 +240,9 @@ impl Transaction {
 
     /// Tells the other keys that it is committed. When all know, the anchor may forget it.
     async fn tell(self, node: &Arc<Node>, row: &Bytes, others: &[Bytes]) -> Result<(), Failure> {
+        if mutation::is_on(Mutation::ForgetOutcomeEarly) {
+            node.homes().finished(row, self.id);
+        }
         self.finish(node, others, true).await?;
         node.homes().finished(row, self.id);
         Ok(())

@@ -158,7 +158,10 @@ fn wish(node: &Node, place: &Place, request: &StrongWrite, due: Due) -> Result<W
         return Ok(Wish { id: due.operation, since: *since, condition, token, change, phase });
     }
     node.takes_change(matches!(change, Change::Delete))?;
-    let since = Steps::of_token(node, write.context.clone())?;
+    let since = match mutation::is_on(Mutation::RaiseSince) && !write.tried {
+        true => node.steps().heard(),
+        false => Steps::of_token(node, write.context.clone())?,
+    };
     let id = Wish::id(due.operation, condition, token, &change);
     Ok(Wish { token, ..Wish::new(id, since, condition, change) })
 }

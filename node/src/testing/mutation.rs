@@ -89,6 +89,22 @@ pub enum Mutation {
     RepairAgainstPromise,
     /// An owner that has lost its memory votes on strong keys under the number that it had.
     VoteAsBefore,
+    /// An owner that has lost its memory votes when it has heard one other owner.
+    VoteAfterOne,
+    /// An owner that has lost its memory hears the others, but no new era begins.
+    KeepEra,
+    /// A change that no majority has accepted is called *not applied*.
+    RefusedIsNotApplied,
+    /// A first attempt is taken to be as recent as what the node has heard.
+    RaiseSince,
+    /// While a partition moves, a change needs one majority of old and new owners together.
+    OneMajority,
+    /// A failed condition is answered before a majority has accepted the record.
+    EarlyNotMet,
+    /// A joining owner does not copy a record that is older than its promise.
+    CopyObeysPromise,
+    /// An anchor may forget a commit before the other keys know of it.
+    ForgetOutcomeEarly,
     /// The other keys of a transaction are told that it is committed before its anchor has decided.
     FinishEarly,
     /// A transaction that is in somebody's way is cancelled at that key alone.
@@ -129,7 +145,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All of them.
-    pub const ALL: [Mutation; 58] = [
+    pub const ALL: [Mutation; 66] = [
         Mutation::SkipFsync,
         Mutation::ReuseDot,
         Mutation::DotOutsideTurn,
@@ -170,6 +186,14 @@ impl Mutation {
         Mutation::ReadUnfinished,
         Mutation::RepairAgainstPromise,
         Mutation::VoteAsBefore,
+        Mutation::VoteAfterOne,
+        Mutation::KeepEra,
+        Mutation::RefusedIsNotApplied,
+        Mutation::RaiseSince,
+        Mutation::OneMajority,
+        Mutation::EarlyNotMet,
+        Mutation::CopyObeysPromise,
+        Mutation::ForgetOutcomeEarly,
         Mutation::FinishEarly,
         Mutation::CancelHereOnly,
         Mutation::ReadPastIntent,

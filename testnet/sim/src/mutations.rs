@@ -77,6 +77,14 @@ pub fn word(mutation: Mutation) -> &'static str {
         Mutation::ReadUnfinished => "read-unfinished",
         Mutation::RepairAgainstPromise => "repair-against-promise",
         Mutation::VoteAsBefore => "vote-as-before",
+        Mutation::VoteAfterOne => "vote-after-one",
+        Mutation::KeepEra => "keep-era",
+        Mutation::RefusedIsNotApplied => "refused-is-not-applied",
+        Mutation::RaiseSince => "raise-since",
+        Mutation::OneMajority => "one-majority",
+        Mutation::EarlyNotMet => "early-not-met",
+        Mutation::CopyObeysPromise => "copy-obeys-promise",
+        Mutation::ForgetOutcomeEarly => "forget-outcome-early",
         Mutation::FinishEarly => "finish-early",
         Mutation::CancelHereOnly => "cancel-here-only",
         Mutation::ReadPastIntent => "read-past-intent",
@@ -127,7 +135,7 @@ pub enum Where {
     Collection,
     /// In the model of one key.
     Model,
-    /// Nowhere: too few seeds meet what it breaks. A story of `tests/moving.rs` or `tests/collection.rs` plays it.
+    /// Nowhere: too few seeds meet what it breaks. A story in `tests/` plays it.
     Story,
 }
 
@@ -145,7 +153,16 @@ pub fn is_of_watches(mutation: Mutation) -> bool {
 pub fn place(mutation: Mutation) -> Where {
     match mutation {
         Mutation::TrustOtherRole => Where::Model,
-        Mutation::FenceOthersOnly | Mutation::TrustView => Where::Story,
+        Mutation::FenceOthersOnly
+        | Mutation::VoteAfterOne
+        | Mutation::KeepEra
+        | Mutation::RefusedIsNotApplied
+        | Mutation::RaiseSince
+        | Mutation::OneMajority
+        | Mutation::EarlyNotMet
+        | Mutation::CopyObeysPromise
+        | Mutation::ForgetOutcomeEarly
+        | Mutation::TrustView => Where::Story,
         Mutation::TrustCopy | Mutation::IgnoreMemory => Where::With(Kind::Restored),
         Mutation::SameCounters => Where::With(Kind::Rollback),
         Mutation::TwoProcesses => Where::With(Kind::Twin),
