@@ -80,6 +80,7 @@ impl KeyFloor {
         self.held.covers(&incoming.floor)
             && !incoming.holds_obsolete(&nothing, &self.held)
             && !incoming.holds_obsolete(&nothing, &self.awaited)
+            && !mutation::is_on(Mutation::FloorAgainstOwners)
     }
 
     /// Joins what another node has into our own state of the key.
@@ -95,6 +96,9 @@ impl KeyFloor {
         }
         if mutation::is_on(Mutation::FloorForAbsentOnly) && !own.is_unknown() {
             incoming.floor.join(&self.held);
+        }
+        if mutation::is_on(Mutation::FloorAgainstOwners) {
+            incoming.floor = Floor::default();
         }
         let mut own = Replica { state: own, floor: self.held.clone() };
         own.join(incoming);

@@ -98,7 +98,9 @@ async fn fence(node: &Local, id: RoundId, proposed: ShardFloors) -> Result<Colle
             None => drop(floors.insert(shard, floor)),
         }
     }
-    node.floors().fence(&floors);
+    if !mutation::is_on(Mutation::CollectWithoutFence) {
+        node.floors().fence(&floors);
+    }
     let said = Collected { obstacle, ..listing(&without_floors(floors.keys().copied())) };
     {
         let round = &mut node.collection().state().round;

@@ -141,11 +141,15 @@ pub enum Mutation {
     ExpireAll,
     /// An owner removes a record with an expired value, and tells nobody.
     ExpireAlone,
+    /// Members go on taking changes under the floors that a round has proposed.
+    CollectWithoutFence,
+    /// The floor also keeps out a value that an owner with the same floor holds.
+    FloorAgainstOwners,
 }
 
 impl Mutation {
     /// All of them.
-    pub const ALL: [Mutation; 66] = [
+    pub const ALL: [Mutation; 68] = [
         Mutation::SkipFsync,
         Mutation::ReuseDot,
         Mutation::DotOutsideTurn,
@@ -212,6 +216,8 @@ impl Mutation {
         Mutation::DamagedIsCollected,
         Mutation::ExpireAll,
         Mutation::ExpireAlone,
+        Mutation::CollectWithoutFence,
+        Mutation::FloorAgainstOwners,
     ];
 }
 

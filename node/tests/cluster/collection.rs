@@ -283,7 +283,7 @@ pub async fn a_late_state_brings_nothing_back() {
 
 /// A change that no disk had during a round is not acknowledged afterwards, and what it would have replaced lives.
 #[tokio::test(start_paused = true)]
-async fn a_change_that_a_round_has_passed_over_is_refused() {
+pub async fn a_change_that_a_round_has_passed_over_is_refused() {
     let cluster = collecting(4).await;
     let owners = cluster.owners(KEY);
     write(&cluster, KEY, "v").await;
@@ -390,7 +390,7 @@ async fn a_damaged_floor_comes_back_with_the_next_round() {
 
 /// Between owners with equal floors a missing record is a loss to be repaired, not a delete to be spread.
 #[tokio::test(start_paused = true)]
-async fn a_record_that_vanishes_unnoticed_is_repaired() {
+pub async fn a_record_that_vanishes_unnoticed_is_repaired() {
     let mut cluster = collecting(3).await;
     write(&cluster, KEY, "v").await;
     collected(&cluster, &cluster.neighbours(KEY, 2)[1]).await;

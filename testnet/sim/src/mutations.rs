@@ -103,6 +103,8 @@ pub fn word(mutation: Mutation) -> &'static str {
         Mutation::DamagedIsCollected => "damaged-is-collected",
         Mutation::ExpireAll => "expire-all",
         Mutation::ExpireAlone => "expire-alone",
+        Mutation::CollectWithoutFence => "collect-without-fence",
+        Mutation::FloorAgainstOwners => "floor-against-owners",
     }
 }
 
@@ -201,6 +203,8 @@ pub fn place(mutation: Mutation) -> Where {
         | Mutation::KeepFloor
         | Mutation::DamagedIsCollected
         | Mutation::ExpireAll
+        | Mutation::CollectWithoutFence
+        | Mutation::FloorAgainstOwners
         | Mutation::ExpireAlone => Where::Story,
         Mutation::ReuseActor
         | Mutation::SkipFsync

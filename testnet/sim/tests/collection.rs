@@ -15,7 +15,7 @@ mod stories;
 
 #[test]
 fn each_deliberate_bug_is_noticed() {
-    let table: [(Mutation, fn()); 11] = [
+    let table: [(Mutation, fn()); 13] = [
         (Mutation::GracePeriod, stories::a_restored_disk_brings_nothing_back),
         (Mutation::CollectPartlyCovered, stories::a_tombstone_partly_under_the_floor_stays),
         (Mutation::IgnoreHints, stories::a_value_that_only_a_hint_holds_is_not_lost),
@@ -27,6 +27,8 @@ fn each_deliberate_bug_is_noticed() {
         (Mutation::DamagedIsCollected, stories::a_damaged_record_is_not_a_collected_one),
         (Mutation::ExpireAll, stories::expiry_spares_a_sibling_that_lives_on),
         (Mutation::ExpireAlone, stories::an_expired_value_goes_and_then_its_key),
+        (Mutation::CollectWithoutFence, stories::a_change_that_a_round_has_passed_over_is_refused),
+        (Mutation::FloorAgainstOwners, stories::a_record_that_vanishes_unnoticed_is_repaired),
     ];
     let goes_unnoticed = |(bug, story): &(Mutation, fn())| {
         mutation::set(Some(*bug));
