@@ -8,6 +8,7 @@ use atoll_wire::{
     BucketChange, BucketChanged, BucketId, Buckets, BucketsQuery, Change, ErrorCode, Failure,
     Reply, Request,
     bucket::{Alteration, Creation, Kind, Properties, Registry},
+    limits::BUCKETS_MAX,
 };
 use bytes::Bytes;
 
@@ -434,6 +435,42 @@ async fn what_was_dropped_does_not_come_back() {
         }
     }
     assert_eq!(cluster.hints().await, 0);
+    assert_trees(&cluster);
+}
+
+/// The bound is on living buckets. A node that was away all the time still has the first one, of which the others keep only the id.
+#[tokio::test(start_paused = true)]
+async fn slow_thousands_of_buckets_come_and_go_and_none_comes_back() {
+    let (mut cluster, away) = (Cluster::start(3).await, NodeId(3));
+    let old = make(&mut cluster, "a", 3).await;
+    client(&cluster, old).put(away, "key", "old", &blind(), &sloppy_w(3)).await.expect("up");
+    cluster.settle().await;
+    cluster.crash(away);
+    change(&cluster, N1, Change::Drop(old)).await.expect("it is there");
+    cluster.crash(N2); // it hears the rest at once: each change would send it the whole registry
+    let mut ids = BTreeSet::from([old]);
+    for number in 0..3 * BUCKETS_MAX {
+        let bucket = make(&mut cluster, &format!("b{}", number % 500), 3).await;
+        assert!(ids.insert(bucket), "an id is used once");
+        change(&cluster, N1, Change::Drop(bucket)).await.expect("it is there");
+    }
+    cluster.crash(N1);
+    assert!(rows_of(&cluster, away, old) > 0);
+    cluster.release_exchange();
+    cluster.boot_all(&[N1, N2, away]).await;
+    let new = make(&mut cluster, "a", 3).await;
+    tokio::time::sleep(Duration::from_secs(30)).await;
+
+    let registry = agreed(&cluster).await;
+    assert!(registry.retired().contains_key(&old) && !ids.contains(&new));
+    assert_eq!(registry.entries().filter(|(_, entry)| !entry.dropped).count(), 2, "default and a");
+    for node in cluster.up() {
+        assert_eq!(rows_of(&cluster, node, old), 0, "{node}");
+        let late = client(&cluster, old).put(node, "key", "late", &blind(), &DEFAULT).await;
+        assert_eq!(late.expect_err("it is gone").code, ErrorCode::BucketDropped);
+        let found = client(&cluster, new).get(node, "key", &DEFAULT).await.expect("up");
+        assert!(values(&found).is_empty());
+    }
     assert_trees(&cluster);
 }
 
