@@ -82,6 +82,8 @@ struct Watched {
     look: Arc<Notify>,
     /// What the last look has shown. Whoever waits has a receiver.
     shown: watch::Sender<Shown>,
+    /// Wakes them in the order in which they came. The channel would draw an order, and a simulated run would not repeat.
+    changed: Arc<Notify>,
 }
 
 impl Watches {
@@ -126,7 +128,7 @@ impl Watches {
             return Err(crowded());
         }
         let (look, (shown, waits)) = (Arc::new(Notify::new()), watch::channel(None));
-        keys.insert(row.clone(), Watched { look: look.clone(), shown });
+        keys.insert(row.clone(), Watched { look: look.clone(), shown, changed: Arc::default() });
         self.any.store(true, Ordering::Relaxed);
         Ok((waits, Some(look)))
     }
@@ -155,6 +157,9 @@ impl Watches {
             *shown = Some(found);
             !is_known
         });
+        if is_news {
+            watched.changed.notify_waiters();
+        }
         if is_news { watched.shown.receiver_count() } else { 0 }
     }
 
@@ -180,22 +185,24 @@ async fn try_newer(node: &Arc<Node>, get: Get, than: u64, due: Due) -> Result<Fo
     super::check_levels(&get.quorum)?;
     let place = Place::of(node, due.bucket, get.key.clone())?;
     let _waits = node.watches().enter()?;
-    let (mut shown, look) = node.watches().join(&place.row, than)?;
+    let (shown, look) = node.watches().join(&place.row, than)?;
+    let changed = node.watches().keys()[&place.row].changed.clone();
     if let Some(look) = look {
         node.spawn(follow(node.clone(), due.bucket, get.key, place.row, look));
     }
     let until = due.deadline - ANSWER_EARLY.min(due.deadline - node.clock().now());
     let mut is_told = false;
     loop {
-        match &*shown.borrow_and_update() {
+        let next = changed.notified();
+        match &*shown.borrow() {
             Some(Ok(found)) if revision(found) > than => return Ok(found.clone()),
             // one from before we came may be over
             Some(Err(failure)) if is_told => return Err(failure.clone()),
             Some(_) | None => {}
         }
-        match timeout_at(until, shown.changed()).await {
-            Ok(Ok(())) => is_told = true,
-            Ok(Err(_)) | Err(_) => break,
+        match timeout_at(until, next).await {
+            Ok(()) => is_told = true,
+            Err(_) => break,
         }
     }
     shown.borrow().clone().unwrap_or_else(|| {
