@@ -343,14 +343,21 @@ fn relocate_by_tables(core: &Core, segment: &Segment) -> Result<()> {
 }
 
 /// Gives back all that can be: removed rows go from the tables, and then segments with more than a little waste.
+/// What frees room comes before what needs some: the disk may be full.
 fn reclaim(core: &Core) -> Result<()> {
+    remove_spare(core);
     write_all_out(core)?;
     merge(core, core.version().tables.len())?;
-    remove_spare(core);
+    collect_all(core)?;
     if is_newest_waste(core)? {
         core.end_segment()?;
         write_all_out(core)?;
+        collect_all(core)?;
     }
+    Ok(())
+}
+
+fn collect_all(core: &Core) -> Result<()> {
     let has_waste = |needed, end, _| 8 * needed < 5 * end;
     let below = core.version().in_tables.segment; // what is moved is not moved again
     while !core.duties.is_stopping() {

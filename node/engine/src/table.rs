@@ -114,10 +114,18 @@ impl Table {
             return Ok(None);
         }
         let Some(block) = self.block_of(key) else { return Ok(None) };
-        let read = |bytes: &mut Vec<u8>| self.read(block, bytes).map(|()| Arc::from(&bytes[..]));
-        let bytes = cache.get((self.number, block), || READ.with_borrow_mut(read))?;
-        let rows = BlockRows::of(&bytes);
-        Ok(rows.search(key.name()).ok().map(|index| rows.row(index).1))
+        let find = |bytes: &[u8]| {
+            let rows = BlockRows::of(bytes);
+            rows.search(key.name()).ok().map(|index| rows.row(index).1)
+        };
+        if let Some(bytes) = cache.get((self.number, block)) {
+            return Ok(find(&bytes));
+        }
+        READ.with_borrow_mut(|bytes| {
+            self.read(block, bytes)?;
+            cache.offer((self.number, block), bytes);
+            Ok(find(bytes))
+        })
     }
 
     /// Rows between two keys, a block more or less.

@@ -18,6 +18,13 @@ fn image() -> (Image, PathBuf, Vec<Vec<Field>>) {
     (image, log, frames)
 }
 
+/// The file is laid out beyond its last frame. Nothing is lost with those zeros.
+fn without_zero_fill(mut bytes: Vec<u8>, frames: &[Vec<Field>]) -> Vec<u8> {
+    let (_, checksum) = frames.last().and_then(|frame| frame.last()).expect("there are frames");
+    assert!(bytes.split_off(checksum.end).iter().all(|byte| *byte == 0));
+    bytes
+}
+
 const BEGIN: [(&str, usize); 4] =
     [("magic", 4), ("length", 4), ("number", 8), ("number of the last safe batch", 8)];
 const ROW: [(&str, usize); 3] =
@@ -59,7 +66,7 @@ fn push(frame: &mut Vec<Field>, at: &mut usize, name: &'static str, length: usiz
 #[test]
 fn a_flipped_bit_in_the_journal_is_noticed() {
     let (image, journal, frames) = image();
-    let bytes = image.bytes(&journal);
+    let bytes = without_zero_fill(image.bytes(&journal), &frames);
     let mut led: BTreeMap<(String, Led), usize> = BTreeMap::new();
     let mut silent = Vec::new();
     for number in [frames.len() / 4, frames.len() / 2, frames.len() - 1] {
@@ -94,7 +101,7 @@ fn places(range: &Range<usize>) -> Vec<usize> {
 #[test]
 fn a_journal_that_is_cut_is_noticed() {
     let (image, journal, frames) = image();
-    let bytes = image.bytes(&journal);
+    let bytes = without_zero_fill(image.bytes(&journal), &frames);
     let begin = |frame: usize| frames[frame][0].1.start;
     let cuts = (0..frames.len()).step_by(10).map(begin).chain(begin(frames.len() - 2)..bytes.len());
     let mut led: BTreeMap<(String, Led), usize> = BTreeMap::new();
