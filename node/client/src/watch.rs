@@ -77,6 +77,10 @@ impl Watch<'_> {
                 ..self.options.clone()
             };
             let found = self.client.read_newer(&self.key, self.seen, &options).await;
+            // another node may not refuse; a lost connection is told
+            if options.via != self.options.via && matches!(found, Err(RequestError::Failed(_))) {
+                continue;
+            }
             let found = found.inspect_err(|_| {
                 self.pause = (self.pause * 2).clamp(PAUSE, PAUSE_MAX);
             })?;

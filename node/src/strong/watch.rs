@@ -24,7 +24,7 @@ use atoll_wire::{BucketId, ErrorCode, Failure, Found, Get, Repair, Reply};
 use bytes::Bytes;
 use tokio::{
     sync::{Notify, watch},
-    time::{sleep, timeout_at},
+    time::{Instant, sleep, timeout_at},
 };
 
 use super::{is_strong, read};
@@ -80,6 +80,7 @@ impl Drop for Waits<'_> {
 
 struct Watched {
     look: Arc<Notify>,
+    looked_at: Instant,
     /// What the last look has shown. Whoever waits has a receiver.
     shown: watch::Sender<Shown>,
     /// Wakes them in the order in which they came. The channel would draw an order, and a simulated run would not repeat.
@@ -115,11 +116,14 @@ impl Watches {
         &self,
         row: &Bytes,
         seen: u64,
+        now: Instant,
     ) -> Result<(watch::Receiver<Shown>, Option<Arc<Notify>>), Failure> {
         let mut keys = self.keys();
         if let Some(watched) = keys.get(row) {
-            // whoever comes is told what there is now, unless it comes back for what follows the last look
-            if !matches!(&*watched.shown.borrow(), Some(Ok(found)) if revision(found) == seen) {
+            // whoever comes is told what there is now, unless it comes back for what follows a recent look
+            let is_back =
+                matches!(&*watched.shown.borrow(), Some(Ok(found)) if revision(found) == seen);
+            if !is_back || now >= watched.looked_at + LOOK_AGAIN_SOON {
                 watched.look.notify_one();
             }
             return Ok((watched.shown.subscribe(), None));
@@ -128,7 +132,10 @@ impl Watches {
             return Err(crowded());
         }
         let (look, (shown, waits)) = (Arc::new(Notify::new()), watch::channel(None));
-        keys.insert(row.clone(), Watched { look: look.clone(), shown, changed: Arc::default() });
+        keys.insert(
+            row.clone(),
+            Watched { look: look.clone(), looked_at: now, shown, changed: Arc::default() },
+        );
         self.any.store(true, Ordering::Relaxed);
         Ok((waits, Some(look)))
     }
@@ -145,9 +152,10 @@ impl Watches {
     }
 
     /// Shows all who wait what there is, and gives to how many that is news.
-    fn show(&self, row: &Bytes, found: Result<Found, Failure>) -> usize {
-        let keys = self.keys();
-        let Some(watched) = keys.get(row) else { return 0 };
+    fn show(&self, row: &Bytes, found: Result<Found, Failure>, now: Instant) -> usize {
+        let mut keys = self.keys();
+        let Some(watched) = keys.get_mut(row) else { return 0 };
+        watched.looked_at = now;
         let is_news = watched.shown.send_if_modified(|shown| {
             if mutation::is_on(Mutation::WatchKeepsFirst) && matches!(shown, Some(Ok(_))) {
                 return false;
@@ -185,7 +193,7 @@ async fn try_newer(node: &Arc<Node>, get: Get, than: u64, due: Due) -> Result<Fo
     super::check_levels(&get.quorum)?;
     let place = Place::of(node, due.bucket, get.key.clone())?;
     let _waits = node.watches().enter()?;
-    let (shown, look) = node.watches().join(&place.row, than)?;
+    let (shown, look) = node.watches().join(&place.row, than, node.clock().now())?;
     let changed = node.watches().keys()[&place.row].changed.clone();
     if let Some(look) = look {
         node.spawn(follow(node.clone(), due.bucket, get.key, place.row, look));
@@ -229,7 +237,8 @@ async fn follow(node: Arc<Node>, bucket: BucketId, key: Bytes, row: Bytes, look:
         };
         let found = read::get(&node, get, due).await;
         let hears = found.is_ok() && hears_of(&node, bucket, &key);
-        let crowd = node.watches().show(&row, found).saturating_sub(WATCHERS_UNPACED);
+        let told = node.watches().show(&row, found, node.clock().now());
+        let crowd = told.saturating_sub(WATCHERS_UNPACED);
         if crowd > 0 {
             sleep(PAUSE_MAX.min(PAUSE_PER_WATCHER * crowd as u32)).await;
         }
