@@ -11,7 +11,6 @@ use atoll_ring::Partition;
 use atoll_wire::{CollectStep, Shard, ShardFloors};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
-use tokio::time::Instant;
 
 use super::{
     NoAnswer, ask,
@@ -44,13 +43,8 @@ const EXPIRED_AT_ONCE: usize = 128;
 
 /// Sweeps the partitions in which there is something to do. For ever.
 pub(crate) async fn watch(node: Arc<Node>, period: Duration) {
-    let mut sweep = Sweep {
-        node: &node,
-        rest: Duration::ZERO,
-        rested_at: node.clock().now(),
-        expired: Vec::new(),
-        all_expire: false,
-    };
+    let mut sweep =
+        Sweep { node: &node, rest: Duration::ZERO, expired: Vec::new(), all_expire: false };
     let mut reclaimed_at = 0;
     loop {
         tokio::time::sleep(period / PASSES_PER_PERIOD).await;
@@ -70,9 +64,8 @@ pub(crate) async fn watch(node: Arc<Node>, period: Duration) {
 
 struct Sweep<'a> {
     node: &'a Arc<Node>,
-    /// The rest that is owed, counted from `rested_at`.
+    /// The rest that is owed.
     rest: Duration,
-    rested_at: Instant,
     /// Rows with an expired value that this node is to delete, and when that expired.
     expired: Vec<(Bytes, u64)>,
     /// Every member has been seen to run a version that deletes expired values.
@@ -83,7 +76,6 @@ impl Sweep<'_> {
     async fn pass(&mut self) -> Result<(), StoreError> {
         let node = self.node;
         let mut may_expire = None;
-        self.rested_at = node.clock().now();
         for partition in node.view().partitions().all() {
             let collects = has_tombstones_to_look_at(node, partition);
             let next_expiry = node.repair().trees.next_expiry_ms(partition);
@@ -181,20 +173,21 @@ impl Sweep<'_> {
         for expired in self.expired.drain(..) {
             deletes.push(delete(expired));
         }
-        while deletes.next().await.is_some() {}
+        self.wait_for(async { while deletes.next().await.is_some() {} }).await;
     }
 
-    /// Time that was spent waiting for others counts as rest. A busy node would else sweep slowest when it has most to remove.
     async fn rest(&mut self) {
-        let now = self.node.clock().now();
-        self.rest = self.rest.saturating_sub(now - std::mem::replace(&mut self.rested_at, now));
         match self.rest >= REST_MIN || self.node.disk().is_full() {
-            true => {
-                tokio::time::sleep(std::mem::take(&mut self.rest).max(REST_MIN)).await;
-                self.rested_at = self.node.clock().now();
-            }
-            false => tokio::task::yield_now().await,
+            true => tokio::time::sleep(std::mem::take(&mut self.rest).max(REST_MIN)).await,
+            false => self.wait_for(tokio::task::yield_now()).await,
         }
+    }
+
+    /// Waiting counts as rest. A busy node would else sweep slowest when it has most to remove.
+    async fn wait_for(&mut self, others: impl Future<Output = ()>) {
+        let began = self.node.clock().now();
+        others.await;
+        self.rest = self.rest.saturating_sub(self.node.clock().now() - began);
     }
 }
 
