@@ -56,7 +56,7 @@ use atoll_documents::{ending, name};
 use exit::{Exit, Failed, Result};
 use output::Format;
 
-/// A node's one thread takes a fifth of its time for memory with the C library's allocator, much less with this one.
+/// A node takes a fifth of its time for memory with the C library's allocator, much less with this one.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -205,6 +205,9 @@ fn main() -> ExitCode {
             .hint("testnets are named with --name, other clusters by their folder")
             .report();
     }
+    if let Command::Node(command) = cli.command {
+        return ended(node::run(command));
+    }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = match runtime {
         Ok(runtime) => runtime,
@@ -268,7 +271,7 @@ async fn run(cli: Cli) -> Result<()> {
         Command::Repair(command) => repair::run(command, cluster, output).boxed_local().await,
         Command::Serve(args) => serve::run(args, cluster, output).boxed_local().await,
         Command::Console(args) => console::run(args, cluster, output),
-        Command::Node(command) => node::run(command).boxed_local().await,
+        Command::Node(_) => unreachable!("a node has a runtime of its own"),
         Command::Cluster(command) => cluster::run(command, cluster, output).boxed_local().await,
         Command::Testnet(command) => testnet::run(command, cluster, output).boxed_local().await,
         Command::Bench(command) => bench::run(command, cluster, output).boxed_local().await,

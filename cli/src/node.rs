@@ -1,6 +1,6 @@
 //! `atoll node`: run a node of a cluster.
 
-use std::path::PathBuf;
+use std::{num::NonZeroUsize, path::PathBuf};
 
 use atoll_node::{NodeConfig, RunError};
 use clap::Subcommand;
@@ -36,22 +36,27 @@ Example:
         #[arg(long)]
         first_start: bool,
 
+        /// Threads for requests, if the settings have no `threads` [default: one per core]
+        #[arg(long, env = "ATOLL_THREADS", value_name = "N", value_parser = threads)]
+        default_threads: Option<NonZeroUsize>,
+
         #[command(flatten)]
         faults: FaultArgs,
     },
 }
 
 /// Runs the command.
-pub async fn run(command: NodeCommand) -> Result<()> {
-    let NodeCommand::Run { config, first_start, faults } = command;
+pub fn run(command: NodeCommand) -> Result<()> {
+    let NodeCommand::Run { config, first_start, default_threads, faults } = command;
     let faults = faults.faults()?;
     // whatever the node writes is for its own user; tables of the engine and what is set aside, too
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     log();
-    let config = NodeConfig::load(&config).map_err(Failed::refused)?;
+    let mut config = NodeConfig::load(&config).map_err(Failed::refused)?;
+    config.threads = config.threads.or(default_threads);
     let ready = |node, address| tracing::info!(%node, %address, "ready");
     let stop = stop_signal().boxed_local();
-    let result = atoll_node::run(config, first_start, faults, ready, stop).await;
+    let result = atoll_node::run(config, first_start, faults, ready, stop);
     result.map_err(|error| {
         let exit = match &error {
             RunError::Config(_)
@@ -59,6 +64,7 @@ pub async fn run(command: NodeCommand) -> Result<()> {
             | RunError::Faults { .. }
             | RunError::Listen { .. }
             | RunError::Copied { .. } => Exit::Refused,
+            RunError::Threads(_) => Exit::Other,
             RunError::Removed { .. } => Exit::Removed,
             RunError::Storage(_) | RunError::Engine { .. } | RunError::Alone(_) => {
                 Exit::StorageFailed
@@ -66,6 +72,10 @@ pub async fn run(command: NodeCommand) -> Result<()> {
         };
         Failed::new(exit, error.to_string())
     })
+}
+
+fn threads(typed: &str) -> std::result::Result<NonZeroUsize, String> {
+    atoll_node::config::threads(typed.parse().map_err(|_| "no whole number")?)
 }
 
 /// Lines on the standard error, as many as ATOLL_LOG says.

@@ -18,8 +18,8 @@ pub trait Clock: Send + Sync {
     /// Milliseconds since 1970 by the wall clock, which may jump.
     fn wall_ms(&self) -> u64;
 
-    /// How long the thread that asks has worked since its runtime began, all in all. The rest of the time it had nothing to
-    /// do.
+    /// How long a thread of the caller's runtime has worked since that began, on average. The rest of the time it had nothing
+    /// to do.
     fn worked(&self) -> Duration;
 }
 
@@ -37,7 +37,9 @@ impl Clock for SystemClock {
     }
 
     fn worked(&self) -> Duration {
-        Handle::current().metrics().worker_total_busy_duration(0) // it has one thread
+        let metrics = Handle::current().metrics();
+        let each = (0..metrics.num_workers()).map(|at| metrics.worker_total_busy_duration(at));
+        each.sum::<Duration>() / metrics.num_workers() as u32
     }
 }
 

@@ -14,10 +14,12 @@
 //! hint_hours_max = 24             # optional: then it goes to the key's other owners
 //! scrub_days = 14                 # optional: how long it takes to read everything once, looking for damage
 //! clock_bound_ms = 500            # optional: further off than that a node takes no `lww` writes
+//! threads = 4                     # optional: for requests; as many as there are cores
 //! ```
 
 use std::{
     net::SocketAddr,
+    num::NonZeroUsize,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -64,6 +66,10 @@ pub struct NodeConfig {
     pub scrub_period: Duration,
     /// How far the node's wall clock may be from the others' until it takes no `lww` writes.
     pub clock_bound: Duration,
+    /// Threads that serve requests, 1 to [`THREADS_MAX`]; none: as many as the process has cores. The store has three more.
+    ///
+    /// One thread needs the least processor time per request. Choose fewer than the cores where other programs need some.
+    pub threads: Option<NonZeroUsize>,
 }
 
 #[derive(Deserialize)]
@@ -83,6 +89,21 @@ struct Document {
     hint_hours_max: Option<u32>,
     scrub_days: Option<u32>,
     clock_bound_ms: Option<u64>,
+    threads: Option<usize>,
+}
+
+/// More threads than this are taken for a typing error.
+pub const THREADS_MAX: usize = 1024;
+
+/// A number of threads that a node can have.
+///
+/// # Errors
+/// Says which numbers are allowed.
+pub fn threads(count: usize) -> Result<NonZeroUsize, String> {
+    let allowed = NonZeroUsize::new(count).filter(|_| count <= THREADS_MAX);
+    allowed.ok_or_else(|| {
+        format!("threads = {count}: 1 to {THREADS_MAX}, or leave it out for one per core")
+    })
 }
 
 /// The format of the file.
@@ -183,6 +204,7 @@ impl NodeConfig {
             hint_limits,
             scrub_period,
             clock_bound,
+            threads: read.threads.map(threads).transpose()?,
         })
     }
 
@@ -237,6 +259,8 @@ mod tests {
             ("\"n2\"", "\"two\"", "two"),
             ("127.0.0.1:7402", "localhost", "listen"),
             ("format = 1", "format = 1\nhint_hours_max = 0", "hint_hours_max"),
+            ("format = 1", "format = 1\nthreads = 0", "one per core"),
+            ("format = 1", "format = 1\nthreads = 4000", "1 to 1024"),
             ("format = 1", "format = 1\nscrub_days = 0", "scrub_days"),
             ("format = 1", "format = 1\nscrub_days = 0.5", "scrub_days"),
             ("format = 1", "format = 1\nclock_bound_ms = 0", "clock_bound_ms"),

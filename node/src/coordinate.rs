@@ -22,6 +22,7 @@ use crate::{
     node::{Due, Local},
     storage::rows,
     testing::mutation::{self, Mutation},
+    threads::Scope,
 };
 
 pub(crate) mod batch;
@@ -87,6 +88,11 @@ impl Place {
     /// The same key as the node's present view sees it.
     pub(crate) fn anew(&self, node: &Local) -> Self {
         Place { view: node.view(), ..self.clone() }
+    }
+
+    /// The scope in which the key is worked on.
+    pub(crate) fn scope(&self) -> Scope {
+        Scope::Partition(self.partition)
     }
 
     /// With which view this was planned.

@@ -5,9 +5,9 @@
 //! keeps it for whoever was silent. A GET is told in `coordinate/get`; `repair` compares owners when nobody asks. What decides (quorums, joins, placement) is pure
 //! and lives in `ring` and `antientropy`; here it is only asked.
 //!
-//! One runtime thread runs all of this. Nothing holds a lock across an await, and a **key's turn** is a stretch of code
-//! without an await: read the own record, join, take a dot, queue the write. That is why no two puts of a key can read
-//! the same record, without any lock on keys.
+//! Nothing holds a lock across an await, and a **key's turn** is a stretch of code without an await: read the own record,
+//! join, take a dot, queue the write. No two such stretches of one partition run at the same time (`threads`), so no two puts
+//! of a key can read the same record.
 
 pub mod audit;
 pub mod backup;
@@ -24,6 +24,7 @@ pub mod run;
 pub mod storage;
 mod strong;
 pub mod testing;
+mod threads;
 
 pub use clock::{Clock, SimulatedClock, SkewedClock, SystemClock};
 pub use collection::COLLECTION_PERIOD;

@@ -40,6 +40,7 @@ use crate::{
         hints::{self, HintLimits},
     },
     storage::{StoreError, commit::Disk, disk_space, meta, rows},
+    threads::Scope,
 };
 
 mod local;
@@ -191,7 +192,7 @@ impl Node {
         }
         for gone in self.hints.targets().into_iter().filter(|to| self.view().member(*to).is_none())
         {
-            self.spawn(hints::deliver(self.clone(), gone));
+            self.spawn_in(Scope::Shared, hints::deliver(self.clone(), gone));
         }
         self.spawn(rebalancer::watch(self.clone()));
         self.spawn(identity::watch(self.clone()));
@@ -209,7 +210,7 @@ impl Node {
 
     /// Begins to bring a member what it misses. Ends by itself when it is a member no longer.
     fn care_for(self: &Arc<Self>, other: NodeId) {
-        self.spawn(hints::deliver(self.clone(), other));
+        self.spawn_in(Scope::Shared, hints::deliver(self.clone(), other));
         self.spawn(repair::exchange::compare_with(self.clone(), other));
     }
 
@@ -256,8 +257,17 @@ impl Node {
         self.repair.hold(held);
     }
 
-    /// Runs something in the background, until it ends or the node does.
+    /// Runs something in the background, until it ends or the node does. Each of its steps has the whole node to itself.
     pub(crate) fn spawn(self: &Arc<Self>, work: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_in(Scope::Node, work);
+    }
+
+    /// The same for work that needs less, and may run beside other work.
+    pub(crate) fn spawn_in(
+        self: &Arc<Self>,
+        scope: Scope,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) {
         let mut tasks = self.tasks.lock().expect("no panic holds it");
         if tasks.stopped {
             return;
@@ -265,7 +275,7 @@ impl Node {
         let number = tasks.next;
         tasks.next += 1;
         let node = Arc::downgrade(self);
-        let task = tokio::spawn(work.map(move |()| {
+        let task = tokio::spawn(scope.around(work).map(move |()| {
             if let Some(node) = node.upgrade() {
                 node.tasks.lock().expect("no panic holds it").running.remove(&number);
             }

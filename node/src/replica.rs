@@ -86,9 +86,9 @@ pub(crate) fn set_aside(node: &Local, row: &Bytes, damaged: Bytes) -> Result<(),
     tracing::warn!(row = %row.escape_ascii(), "a record is damaged; it is set aside and fetched anew");
     let before = node.repair().trees.summary(row)?;
     node.repair().trees.update(row, before, None);
-    let is_tracked = node.doubt().has_room_for(row);
-    node.floors().note_damage(rows::partition_of_data(row).filter(|_| !is_tracked));
-    node.doubt().quarantine(row, damaged, others, node.clock().now());
+    node.doubt().quarantine(row, damaged, others, node.clock().now(), |is_tracked| {
+        node.floors().note_damage(rows::partition_of_data(row).filter(|_| !is_tracked));
+    });
     if strong::is_strong(node, buckets::of_row(row)) {
         owner::forget_promise(node, row);
     }

@@ -8,6 +8,7 @@
 use std::{
     io,
     net::SocketAddr,
+    num::NonZeroUsize,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -42,6 +43,7 @@ use crate::{
         faults::{Seams, StandingFaults},
         faulty_store::{Faults, FaultyStore},
     },
+    threads::{self, Scope},
 };
 
 /// Why a node did not start, or had to stop.
@@ -53,6 +55,9 @@ pub enum RunError {
     /// The data directory.
     #[error(transparent)]
     Directory(#[from] DirectoryError),
+    /// The system gives no runtime.
+    #[error("cannot start the node's threads: {0}")]
+    Threads(io::Error),
     /// The address cannot be listened on.
     #[error("cannot listen on {address}: {source}")]
     Listen {
@@ -126,7 +131,7 @@ pub enum RunError {
 /// With `faults` it may be broken on purpose, by whoever holds them, by the file that [`Directory::faults`] names, and by
 /// operators. It then stops with the same error, after the same steps, as if its disk had failed.
 ///
-/// All types are known here, and the future is behind a pointer: otherwise each program that runs a node compiles it anew.
+/// It blocks, and has a runtime of its own: it must not be called inside one.
 ///
 /// # Errors
 /// See [`RunError`].
@@ -136,8 +141,12 @@ pub fn run(
     faults: Option<Arc<Faults>>,
     ready: fn(NodeId, SocketAddr),
     stop: LocalBoxFuture<'static, ()>,
-) -> LocalBoxFuture<'static, Result<(), RunError>> {
-    serve(config, first_start, faults, ready, stop).boxed_local()
+) -> Result<(), RunError> {
+    let cores = std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
+    let threads = config.threads.unwrap_or(cores);
+    tracing::info!(threads, cores, "begins");
+    let life = serve(config, first_start, faults, ready, stop).boxed_local();
+    threads::block_on(threads, life).map_err(RunError::Threads)?
 }
 
 async fn serve(
@@ -233,7 +242,7 @@ async fn serve(
     }
     let following = standing.map(|standing| {
         node.allow_faults(standing.clone());
-        tokio::spawn(async move { standing.follow().await })
+        tokio::spawn(Scope::Node.around(async move { standing.follow().await }))
     });
     let serving = tokio::spawn({
         let (quic, node) = (quic.clone(), node.clone());

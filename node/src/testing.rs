@@ -4,3 +4,4 @@ pub mod damage;
 pub mod faults;
 pub mod faulty_store;
 pub mod mutation;
+pub mod short_paths;

@@ -173,6 +173,9 @@ pub async fn start(
     outcome
 }
 
+/// How many threads a node has whose settings do not say. Unless it is set, the nodes of a testnet divide the cores among them.
+const THREADS: &str = "ATOLL_THREADS";
+
 impl Launcher {
     /// Starts nodes with the program that runs now.
     ///
@@ -206,6 +209,10 @@ impl Launcher {
         }
         if testnet.spec().allow_faults && !self.allows_faults() {
             command.arg(ALLOW_FAULTS);
+        }
+        if std::env::var_os(THREADS).is_none() {
+            let cores = std::thread::available_parallelism().map_or(1, usize::from);
+            command.env(THREADS, (cores / testnet.nodes().len().max(1)).max(1).to_string());
         }
         command.args(&self.node_arguments);
         command.current_dir(node.folder());

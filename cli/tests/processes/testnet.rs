@@ -89,6 +89,7 @@ impl Testnet {
         command
             .args(arguments)
             .env("ATOLL_HOME", self.home.path())
+            .env("ATOLL_THREADS", "2") // as on a host of its own; tests on virtual time have one
             .env_remove("ATOLL_CLUSTER")
             .env_remove("ATOLL_TESTNET")
             .env_remove("ATOLL_HTTP")

@@ -22,7 +22,7 @@ use atoll_wire::{
 use futures_util::future::join_all;
 use tokio::sync::oneshot;
 
-use crate::node::Node;
+use crate::{node::Node, testing::short_paths, threads::Scope};
 
 type Answered = Result<(Epoch, Reply), CallError>;
 
@@ -55,7 +55,7 @@ impl Sort {
     /// Of what may travel with others: small, and of the usual kind.
     fn of(envelope: &Envelope, request: &Request) -> Option<Sort> {
         match request {
-            _ if envelope.trace => None,
+            _ if envelope.trace || !short_paths::are_on() => None,
             Request::Replicate(asked) if asked.hint_for.is_none() => {
                 let is_small = asked.state.len() + asked.key.len() < BATCH_BYTES_MAX / 4;
                 is_small.then_some(Sort::Replicate(asked.ack))
@@ -94,7 +94,7 @@ impl Node {
         };
         if is_first {
             let node = self.clone();
-            self.spawn(async move { node.send_waiting(to, sort).await });
+            self.spawn_in(Scope::Shared, async move { node.send_waiting(to, sort).await });
         }
         Box::pin(async move {
             answered.await.unwrap_or_else(|_| Err(CallError::Lost("the node is stopping".into())))

@@ -1,7 +1,7 @@
 //! Fair shares: whoever asks for more than their share waits behind their own requests, not before everybody else's.
 //!
-//! One thread runs a node, and takes requests as they come. A user with a thousand under way would be in front of each request
-//! of another one. So while several users ask for more than the thread can do, it works on [`SHARE`] requests of each at a time,
+//! A node takes requests as they come. A user with a thousand under way would be in front of each request
+//! of another one. So while several users ask for more than the node can do, it works on [`SHARE`] requests of each at a time,
 //! and the others of that user wait for their turn, in order. Before each it reads what has arrived meanwhile: somebody else may be in it.
 //! As long as the node keeps up, and for a user who is alone, nothing waits.
 //!

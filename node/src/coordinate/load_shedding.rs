@@ -1,6 +1,6 @@
 //! Load shedding and admission control: how many requests of clients a node takes on at a time.
 //!
-//! One thread runs a node. If clients ask for more than it can do and it begins all of that, everything waits for the thread
+//! If clients ask for more than a node can do and it begins all of that, everything waits for a thread
 //! longer than its time allows, and the node is busy with what nobody waits for any more. So a node that cannot keep up takes
 //! on no more than it finishes in a good tenth of a second, and refuses the rest at once: `overloaded`, not applied, try again.
 //! Whoever is let in then waits about so long at each busy node on the way, however many ask.
@@ -10,7 +10,9 @@
 //! thread that rests has emptied every queue before it; one that never does has a queue that only grows. (CoDel asks the
 //! same of a router: was the queue empty at any moment of the last tenth of a second? Nichols and Jacobson, "Controlling
 //! queue delay", 2012.) A thread that merely has to share its core, because the engine writes its tables, may not rest for some
-//! tenths of a second either, and catches up by itself; so only a longer time without any rest counts.
+//! tenths of a second either, and catches up by itself; so only a longer time without any rest counts. Several threads take work from
+//! each other, and are judged by their average. (Where the one task that reads the socket is the limit, the others rest and nothing is
+//! refused: QUIC holds the senders back.)
 //!
 //! Only clients' requests are refused. What other nodes ask for belongs to requests that somebody has taken on already.
 

@@ -24,6 +24,7 @@ use crate::{
     replica::{self, Before, fence},
     storage::{commit::Ticket, record::Note, summary::Summary},
     testing::mutation::{self, Mutation},
+    threads::Scope,
 };
 
 /// In which capacity the coordinator keeps its own copy.
@@ -69,7 +70,8 @@ impl Planned<'_> {
         match tokio::time::timeout_at(self.due.deadline, &mut ready).await {
             Ok(leased) => leased.map_err(|error| replica::stopping(&error)),
             Err(_) => {
-                self.node.spawn(async move { drop(ready.await) }); // whoever comes next finds it leased
+                // whoever comes next finds it leased
+                self.node.spawn_in(self.place.scope(), async move { drop(ready.await) });
                 let detail = "the disk was slower than the request's time, nothing was begun";
                 Err(Failure::refused(ErrorCode::DeadlinePassed, detail))
             }
@@ -119,7 +121,7 @@ impl Planned<'_> {
         })
     }
 
-    /// The key's turn: no await in here, so nobody else reads the record between our read and our write.
+    /// The key's turn: no await in here, so no other step reads the record between our read and our write.
     /// (`too_early` is a deliberate bug's: see [`Mutation::DotOutsideTurn`](crate::testing::mutation::Mutation::DotOutsideTurn).)
     pub(super) fn take_turn(
         &self,
@@ -217,7 +219,12 @@ impl Planned<'_> {
             return Ok((event, note));
         }
         let why = format!("{} was given out before", event.dot());
-        drop(startup::begin_anew(node, &why).map_err(|error| replica::stopping(&error))?);
+        // this ends the key's turn, and another key may be first
+        let renewed = Scope::Node.run(|| match node.actor() == Some(event.actor) {
+            true => startup::begin_anew(node, &why).map(drop),
+            false => Ok(()),
+        });
+        renewed.map_err(|error| replica::stopping(&error))?;
         Err(match is_known_here {
             true => Failure::refused(ErrorCode::StaleView, why), // planned again, and then as somebody new
             false => Failure::refused(

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use atoll_transport::Caller;
 use atoll_wire::{
-    Ask, ErrorCode, Failure, Many, ManyReply, One, Reply, Right,
+    Ask, ErrorCode, Failure, Get, Many, ManyReply, One, Reply, Right, Write,
     limits::{MANY_MAX, MANY_TAIL_BYTES_MAX},
 };
 use futures_util::future::join_all;
@@ -37,7 +37,8 @@ pub(crate) async fn many(
         let may = if matches!(ask, Ask::Write(_)) { &may_write } else { &may_read };
         let refused = may.clone().err().map(crate::node::failed);
         let (node, caller) = (node.clone(), caller.clone());
-        Box::pin(async move {
+        let (Ask::Write(Write { key, .. }) | Ask::Get(Get { key, .. })) = &ask;
+        Box::pin(node.scope_of(due.bucket, key).around(async move {
             let tracing = trace.then(|| Tracing::begin(&node, node.clock().now()));
             let traced = tracing.as_ref().map_or(Traced::No, Tracing::traced);
             let due = Due { operation, traced, ..due };
@@ -52,7 +53,7 @@ pub(crate) async fn many(
                 Some(tracing) => tracing.end(reply),
                 None => reply,
             }
-        })
+        }))
     }));
     Reply::Many(ManyReply::of(&fitting(replies.await)))
 }

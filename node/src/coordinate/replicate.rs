@@ -339,7 +339,7 @@ impl Replication {
         };
         if !self.steps.is_empty() {
             let node = self.node.clone();
-            node.spawn(self.finish());
+            node.spawn_in(self.place.scope(), self.finish());
         }
         answer
     }
@@ -563,7 +563,7 @@ impl Replication {
         let receipt = Some(Box::new(self.tracker.receipt(&self.node, &self.quorum)));
         let (got, needed) = (self.tracker.acks(), self.quorum.w());
         let failure = Failure { got, needed, receipt, ..planned_in_vain(self.effect()) };
-        self.node.clone().spawn(self.finish());
+        self.node.clone().spawn_in(self.place.scope(), self.finish());
         failure
     }
 

@@ -42,6 +42,7 @@ use crate::{
 mod network;
 mod recover;
 mod regroup;
+mod runtime;
 mod storage;
 mod voters;
 
@@ -99,7 +100,7 @@ openraft::declare_raft_types!(
         Node = EmptyNode,
         Entry = openraft::Entry<Group>,
         SnapshotData = Vec<u8>,
-        AsyncRuntime = openraft::TokioRuntime,
+        AsyncRuntime = runtime::ScopedRuntime,
 );
 
 type LogId = openraft::LogId<u64>;

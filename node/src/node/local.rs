@@ -10,7 +10,7 @@ use std::sync::{
 };
 
 use atoll_antientropy::{Actor, Kind, Replica, Secret, Standing, State};
-use atoll_ring::{NodeId, Partition, View};
+use atoll_ring::{NodeId, Partition, Partitions, Token, View};
 use atoll_transport::Caller;
 use atoll_wire::{BucketId, Envelope, ErrorCode, Failure, Fetched, Role, limits::TIMEOUT_MS_MAX};
 use bytes::Bytes;
@@ -49,6 +49,7 @@ use crate::{
         faulty_store::Faults,
         mutation::{self, Mutation},
     },
+    threads::Scope,
 };
 
 /// What a node holds and knows.
@@ -70,6 +71,8 @@ pub struct Local {
     /// One above the number under which it votes; 0 = it has none.
     vote: AtomicU64,
     pub(super) view: RwLock<Arc<View>>,
+    /// The same in all views.
+    partitions: Partitions,
     pub(super) view_confirmation: ViewConfirmation,
     stranded: Stranded,
     permissions: Permissions,
@@ -149,6 +152,7 @@ impl Local {
             peer_commits: PeerCommits::open(*id, view, disk.clone())?,
             failure_detector: FailureDetector::of(members.filter(|other| other != id)),
             view: RwLock::new(view.clone()),
+            partitions: view.partitions(),
             view_confirmation: ViewConfirmation::open(disk)?,
             stranded: Stranded::default(),
             permissions: Permissions::default(),
@@ -191,6 +195,11 @@ impl Local {
     /// The present view.
     pub fn view(&self) -> Arc<View> {
         self.view.read().expect("no panic holds it").clone()
+    }
+
+    /// The scope in which a key is worked on.
+    pub(crate) fn scope_of(&self, bucket: BucketId, key: &[u8]) -> Scope {
+        Scope::Partition(self.partitions.of(Token::of(&bucket.0, key)))
     }
 
     /// The store.
@@ -236,6 +245,7 @@ impl Local {
 
     /// Makes events under this name from now on.
     pub(crate) fn go_on_as(&self, actor: Actor) -> Result<(), StoreError> {
+        Scope::Node.assert_held();
         let first = first_counter(self.clock.wall_ms(), self.began.id);
         let leases = Leases::open(actor, first, self.disk.clone())?;
         *self.life.write().expect("no panic holds it") = Some(Arc::new(Life { actor, leases }));

@@ -34,7 +34,8 @@ use crate::{
     repair::{self, dump},
     replica::{self, buckets, fence},
     strong,
-    testing::faults,
+    testing::{faults, short_paths},
+    threads::{self, Scope},
 };
 
 /// Until when an answer is of use, and what it belongs to.
@@ -72,15 +73,38 @@ impl Handler for Node {
     }
 
     fn handle(self: Arc<Self>, caller: Caller, envelope: Envelope, request: Request) -> Answer {
-        self.meet(&caller, &envelope);
-        match self.audit() {
-            None => self.judge(caller, envelope, request),
-            Some(_) => self.judge_and_note(caller, envelope, request),
+        let scope = self.scope_of_request(envelope.bucket, &request);
+        let answer = scope.run(|| {
+            self.meet(&caller, &envelope);
+            match self.audit() {
+                None => self.judge(caller, envelope, request),
+                Some(_) => self.judge_and_note(caller, envelope, request),
+            }
+        });
+        match answer {
+            Answer::Now(_) => answer,
+            Answer::Later(reply) => Answer::Later(Box::pin(scope.around(reply))),
         }
     }
 }
 
 impl Node {
+    /// What the steps of a request need to themselves.
+    pub(crate) fn scope_of_request(&self, bucket: BucketId, request: &Request) -> Scope {
+        match request {
+            Request::Get(asked) => self.scope_of(bucket, &asked.key),
+            Request::Write(asked) => self.scope_of(bucket, &asked.key),
+            Request::StrongWrite(asked) => self.scope_of(bucket, &asked.write.key),
+            Request::Fetch(asked) => self.scope_of(bucket, &asked.key),
+            Request::Replicate(asked) => self.scope_of(bucket, &asked.key),
+            // each of their keys enters its own
+            Request::Batch(_) | Request::Many(_) | Request::Transact(_) => Scope::Shared,
+            // they change nothing, and anybody may ask at any rate
+            Request::View(_) | Request::Status(_) | Request::Legs(_) => Scope::Shared,
+            _ => Scope::Node,
+        }
+    }
+
     fn judge(self: Arc<Self>, caller: Caller, envelope: Envelope, request: Request) -> Answer {
         match authorization::judge(&self, &caller, &envelope, &request) {
             Verdict::Served => self.serve(caller, envelope, request),
@@ -249,6 +273,10 @@ impl Node {
                 Answer::Later(Box::pin(buckets::answer::change(self, caller, asked, due.deadline)))
             }
             // partitions that move
+            // the reply's epoch is read after this step, and would vouch for a report of the view before
+            Request::Moves(_) if envelope.role == Role::Node && envelope.epoch > self.epoch() => {
+                refused(ErrorCode::StaleView, "this node has not heard of that view yet")
+            }
             Request::Moves(_) => Answer::Now(Reply::Moves(rebalance::report(&self))),
             Request::Copy(copy) => rebalance::send_page(&self, caller, &copy),
             Request::Covered(asked) => rebalance::covers(&self, caller, &asked),
@@ -383,10 +411,9 @@ impl Node {
                         Ok(()) if let Some(than) = asked.newer_than => {
                             Answer::Later(Box::pin(strong::watch::newer(node, asked, than, due)))
                         }
-                        Ok(()) if node.load_shedder.keeps_up() => {
+                        Ok(()) if node.reads_in_place() => {
                             until_answered(taken, get(node, asked, due)).begun()
                         }
-                        // in a queue of our own, so that what is too much can be counted and refused
                         Ok(()) => until_answered(taken, get(node, asked, due)),
                         Err(refusal) => Answer::Now(failed(refusal)),
                     }
@@ -415,6 +442,12 @@ impl Node {
             }
             _ => unreachable!("clients ask for these"),
         }
+    }
+
+    /// Whether a read begins without a task of its own. As a task it is in a queue of ours: there what is too much can be counted and
+    /// refused, and another thread can take it.
+    fn reads_in_place(&self) -> bool {
+        short_paths::are_on() && !threads::are_several() && self.load_shedder.keeps_up()
     }
 
     /// Serves what is asked about a key: at once if this node knows the bucket, and as much of the ring as whoever has planned it;

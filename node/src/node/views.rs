@@ -2,7 +2,7 @@
 //!
 //! A view that is spoken of (every reply carries its epoch) is one that no crash takes back: whoever has said that it knows
 //! of a change refuses for ever what was planned before it. Between the fsync and the moment in which all parts follow
-//! nobody else runs.
+//! no other step runs.
 
 use std::sync::Arc;
 
@@ -16,6 +16,7 @@ use crate::{
     storage::{Space, StoreError, Write, meta, rows},
     strong,
     testing::mutation::{self, Mutation},
+    threads::Scope,
 };
 
 /// Entries that are kept, for whoever is that far behind and for people. A view of all before them is sent instead.
@@ -78,6 +79,7 @@ impl Node {
 
     /// All parts follow the view, in one step.
     fn publish(self: &Arc<Self>, next: Arc<View>) -> Result<(), StoreError> {
+        Scope::Node.assert_held();
         let before =
             std::mem::replace(&mut *self.view.write().expect("no panic holds it"), next.clone());
         tracing::info!(from = %before.epoch(), to = %next.epoch(), "new view");

@@ -234,11 +234,12 @@ async fn ask(node: &Arc<Node>, member: NodeId) -> Option<MovesReport> {
     let call =
         node.transport().call(member, Lane::Control, envelope, Request::Moves(MovesQuery {}));
     match tokio::time::timeout(ANSWER_LIMIT, call).await {
-        Ok(Ok((epoch, Reply::Moves(report)))) => {
+        Ok(Ok((epoch, reply))) => {
             node.heard_epoch(member, epoch);
-            (epoch >= newest).then_some(report)
+            let Reply::Moves(report) = reply else { return None };
+            (epoch >= newest).then_some(report) // earlier versions do not refuse
         }
-        Ok(Ok(_) | Err(_)) | Err(_) => None,
+        Ok(Err(_)) | Err(_) => None,
     }
 }
 

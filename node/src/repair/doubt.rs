@@ -113,7 +113,7 @@ impl Doubt {
     }
 
     /// Whether this key could be put in doubt by itself.
-    pub(crate) fn has_room_for(&self, row: &Bytes) -> bool {
+    fn has_room_for(&self, row: &Bytes) -> bool {
         let state = self.state();
         state.keys.len() < self.keys_max || state.keys.contains_key(row)
     }
@@ -351,16 +351,20 @@ impl Doubt {
     /// Sets a damaged record aside. From now on the key is in doubt, and its record may be begun anew by any state. When
     /// too many keys are, its partition is, until it was compared with these owners. Whatever is queued after this is on
     /// stable storage no earlier than this is.
+    ///
+    /// `before` is told whether there is room for the key itself, before anything is written.
     pub(crate) fn quarantine(
         &self,
         row: &Bytes,
         damaged: Bytes,
         owners: BTreeSet<NodeId>,
         now: Instant,
+        before: impl FnOnce(bool),
     ) {
         let gone = |space| Write { space, row: row.clone(), value: None };
         let mut writes = vec![gone(Space::Data), gone(Space::Digests)];
-        let full = !self.has_room_for(row);
+        let full = !self.has_room_for(row); // asked once: another partition may take the last place
+        before(!full);
         match rows::partition_of_data(row) {
             Some(partition) if full && !owners.is_empty() => {
                 writes.extend(self.begin("many records are damaged", [(partition, owners)], now));
@@ -528,9 +532,9 @@ mod tests {
         doubt.keys_max = 2;
         let others = BTreeSet::from([NodeId(2), NodeId(3)]);
         for number in [0, 2, 4] {
-            doubt.quarantine(&row(number), damaged(), others.clone(), Instant::now());
+            doubt.quarantine(&row(number), damaged(), others.clone(), Instant::now(), drop);
         }
-        doubt.quarantine(&row(1), damaged(), BTreeSet::new(), Instant::now());
+        doubt.quarantine(&row(1), damaged(), BTreeSet::new(), Instant::now(), drop);
         disk.settled().done().await.expect("memory");
         for doubt in [doubt, Doubt::open(disk, Instant::now()).expect("memory")] {
             assert_eq!(doubt.key_count(), 3);
@@ -551,15 +555,15 @@ mod tests {
         let store = Arc::new(MemoryStore::new());
         let (disk, _writer) = Disk::on_task(store, Duration::from_millis(2), None).expect("new");
         let doubt = Doubt::open(Arc::new(disk), Instant::now()).expect("memory");
-        doubt.quarantine(&row(0), damaged(), BTreeSet::new(), Instant::now());
+        doubt.quarantine(&row(0), damaged(), BTreeSet::new(), Instant::now(), drop);
         let (_, first) = doubt.keys()[0].clone();
-        doubt.quarantine(&row(0), damaged(), BTreeSet::new(), Instant::now());
+        doubt.quarantine(&row(0), damaged(), BTreeSet::new(), Instant::now(), drop);
         doubt.key_compared(&row(0), first).await.expect("memory");
         assert!(doubt.covers_key(&row(0)), "damaged again before");
 
         let (_, second) = doubt.keys()[0].clone();
         let (key, again) = (row(0), async {
-            doubt.quarantine(&row(0), damaged(), BTreeSet::new(), Instant::now())
+            doubt.quarantine(&row(0), damaged(), BTreeSet::new(), Instant::now(), drop)
         });
         let (ended, ()) = tokio::join!(doubt.key_compared(&key, second), again);
         ended.expect("memory");

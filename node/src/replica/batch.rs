@@ -28,7 +28,7 @@ pub(crate) fn answer(node: Arc<Node>, peer: Option<NodeId>, batch: &Batch) -> An
         // what is not answered here is asked again alone: also what must wait until this node knows more
         let Ok((envelope, request)) = frame.request() else { continue };
         let due = node.due(&envelope);
-        match request {
+        node.scope_of_request(envelope.bucket, &request).run(|| match request {
             Request::Fetch(asked) if node.knows_enough(&envelope, node.id(), &asked.key) => {
                 if let Answer::Now(reply) = fetch(&node, peer, &envelope, &asked, due) {
                     replies.add(Kind::Fetch, frame.id, &reply);
@@ -41,7 +41,7 @@ pub(crate) fn answer(node: Arc<Node>, peer: Option<NodeId>, batch: &Batch) -> An
                 }
             }
             _ => {}
-        }
+        });
     }
     let latest = taken.iter().map(|(_, state)| state.due.deadline).max();
     let safest = taken.iter().map(|(_, state)| state.ack).max();

@@ -31,10 +31,13 @@ use atoll_wire::{
 use bytes::Bytes;
 use tokio::sync::{Notify, watch};
 
-use crate::storage::{
-    Space, StoreError, Write,
-    commit::{Disk, Ticket},
-    meta, rows,
+use crate::{
+    storage::{
+        Space, StoreError, Write,
+        commit::{Disk, Ticket},
+        meta, rows,
+    },
+    threads::Scope,
 };
 
 pub(crate) mod answer;
@@ -220,6 +223,7 @@ impl Buckets {
 
     /// Keeps what has changed. Whatever is queued after this is on stable storage no earlier.
     fn keep(&self, state: &mut State, changed: &[BucketId]) -> Ticket {
+        Scope::Node.assert_held();
         let access = state.registry.access().clone();
         let is_other = |known: &mut Arc<Access>| {
             let is_other = !Arc::ptr_eq(known, &access) && *known != access;

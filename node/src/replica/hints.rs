@@ -39,6 +39,7 @@ use crate::{
         rows,
     },
     testing::mutation::{self, Mutation},
+    threads::Scope,
 };
 
 /// How much a node keeps for others, and for how long.
@@ -307,7 +308,8 @@ pub(crate) async fn deliver(node: Arc<Node>, target: NodeId) {
             continue;
         }
         let refused_before = refused.rows.len();
-        let Ok(pass) = deliver_all(&node, target, to, &mut refused.rows).await else {
+        let pass = deliver_all(&node, target, to, &mut refused.rows);
+        let Ok(pass) = Scope::Node.around(pass).await else {
             return; // the storage has failed, the node stops
         };
         let count = pass.delivered;

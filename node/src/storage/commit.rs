@@ -34,7 +34,13 @@ use super::{
     mark::{self, DurableMark},
     meta, rows,
 };
-use crate::testing::mutation::{self, Mutation};
+use crate::{
+    testing::{
+        mutation::{self, Mutation},
+        short_paths,
+    },
+    threads::Scope,
+};
 
 mod queued;
 
@@ -222,6 +228,7 @@ impl Disk {
     /// # Errors
     /// The engine failed; the node stops.
     pub fn get(&self, space: Space, row: &Bytes) -> Result<Option<Bytes>, StoreError> {
+        scope_of(space, row).assert_held();
         let ahead = self.shared.ahead.lock().expect("no panic holds it");
         if let Some((_, value)) = ahead.get(&(space, row.clone())) {
             return Ok(value.clone());
@@ -241,6 +248,7 @@ impl Disk {
         after: Option<&[u8]>,
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
+        Scope::Node.assert_held();
         let rows = self.shared.store.scan(space, prefix, after, limit);
         rows.inspect_err(|error| self.shared.fail(error.clone()))
     }
@@ -249,7 +257,7 @@ impl Disk {
     pub fn write(&self, writes: Vec<Write>, ack: Ack) -> Ticket {
         let shared = &self.shared;
         let (sender, receiver) = oneshot::channel();
-        let number = shared.last_given.fetch_add(1, Ordering::Relaxed) + 1;
+        writes.iter().for_each(|write| scope_of(write.space, &write.row).assert_held());
         let bytes: usize = writes.iter().map(Write::bytes).sum();
         shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
         shared.taken_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
@@ -257,6 +265,9 @@ impl Disk {
         for record in records.filter(|_| !mutation::is_on(Mutation::KeepOutline)) {
             self.outlines.forget(&record.row);
         }
+        // held from here on: batches reach the writer in the order of their numbers
+        let queue = self.queue.lock().expect("no panic holds it");
+        let number = shared.last_given.fetch_add(1, Ordering::Relaxed) + 1;
         {
             let mut ahead = shared.ahead.lock().expect("no panic holds it");
             for write in &writes {
@@ -270,7 +281,7 @@ impl Disk {
         };
         let queued = Queued { number, writes, written, durable };
         if shared.failure.get().is_none()
-            && let Some(queue) = &*self.queue.lock().expect("no panic holds it")
+            && let Some(queue) = &*queue
         {
             let _ = queue.send(queued); // the writer has ended: the ticket finds out
         }
@@ -279,17 +290,19 @@ impl Disk {
 
     /// What is known of a record without reading it.
     pub fn outline(&self, row: &[u8]) -> Option<Outline> {
+        scope_of(Space::Data, row).assert_held();
         self.outlines.get(row)
     }
 
     /// The digest of the state in a record, if it is known without reading it.
     pub fn digest(&self, row: &[u8]) -> Option<Digest> {
+        scope_of(Space::Data, row).assert_held();
         self.outlines.digest(row)
     }
 
     /// Keeps the outline of a record that has just been queued or read. The next write to it takes it away.
     pub fn keep_outline(&self, row: &[u8], outline: Option<Outline>) {
-        if let Some(outline) = outline {
+        if let Some(outline) = outline.filter(|_| short_paths::are_on()) {
             self.outlines.keep(row, &outline);
         }
     }
@@ -506,6 +519,17 @@ impl Shared {
         let stopped = || StoreError("the node is stopping".into());
         self.failure.get().cloned().unwrap_or_else(stopped)
     }
+}
+
+/// What a step must have to itself to read or write a row.
+fn scope_of(space: Space, row: &[u8]) -> Scope {
+    let partition = match space {
+        Space::Data | Space::Digests | Space::Quarantine => rows::partition_of_data(row),
+        Space::Hints => rows::partition_of_hint(row),
+        Space::Meta if row.starts_with(rows::LEASE) => rows::partition_of_lease(row),
+        Space::Meta => return Scope::Shared,
+    };
+    partition.map_or(Scope::Node, Scope::Partition)
 }
 
 fn wake(waiter: Waiter) {

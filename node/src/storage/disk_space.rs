@@ -126,7 +126,7 @@ impl DiskSpace {
         self.seen().read_only.clone().unwrap_or_default()
     }
 
-    /// Asks the file system on the runtime's own thread. That takes microseconds, as long as the disk answers at all; if
+    /// Asks the file system on the caller's thread. That takes microseconds, as long as the disk answers at all; if
     /// it does not, the next read waits on it as well.
     fn look_into(&self, seen: &mut Seen) {
         // in this order: what is applied in between counts twice, rather than not at all

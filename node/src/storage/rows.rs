@@ -53,6 +53,11 @@ pub fn data_of_hint(row: &Bytes) -> Bytes {
     row.slice(4..)
 }
 
+/// The partition of the key that a hint is for.
+pub fn partition_of_hint(row: &[u8]) -> Option<Partition> {
+    partition_of_data(row.get(4..)?)
+}
+
 /// Where the end of a lease is kept.
 pub fn lease(actor: Actor, partition: Partition) -> Bytes {
     let mut row = BytesMut::from(LEASE);

@@ -74,7 +74,7 @@ pub(super) async fn decide(
     let name = Name { bucket: place.bucket, key: place.key.clone(), row: place.row.clone() };
     let (answer, answered) = oneshot::channel();
     if node.homes().enter(&name.row, Waiting { wish, due, answer }) {
-        node.spawn(work(node.clone(), name));
+        node.spawn_in(place.scope(), work(node.clone(), name));
     }
     // a round may last longer than this request has time; if not, it knows better whether anything was sent
     match tokio::time::timeout_at(due.deadline + GRACE, answered).await {
@@ -95,7 +95,7 @@ pub(crate) fn settle(node: &Arc<Node>, bucket: BucketId, key: Bytes, promised: B
     let due =
         Due { deadline: node.clock().now() + HOP_LIMIT, operation: 0, bucket, traced: Traced::No };
     let waiting = node.clone();
-    node.spawn(async move {
+    node.spawn_in(place.scope(), async move {
         waiting.homes().begin_above(&place.row, promised);
         drop(decide(&waiting, &place, None, due).await);
     });
@@ -276,7 +276,7 @@ impl<'a> Round<'a> {
             round_trips: self.round_trips,
         };
         let receipt = receipt(node, &place, reports, agreed);
-        finish(votes.steps, node, due);
+        finish(votes.steps, node, &place, due);
         Ok((all, Decided { came: None, was_sent, receipt }))
     }
 
@@ -467,10 +467,17 @@ impl Votes {
 }
 
 /// Hears the others too when enough have answered: if one has promised more the next ballot is above that.
-fn finish(mut steps: FuturesUnordered<Boxed<(NodeId, Vote)>>, node: &Arc<Node>, due: Due) {
+fn finish(
+    mut steps: FuturesUnordered<Boxed<(NodeId, Vote)>>,
+    node: &Arc<Node>,
+    place: &Place,
+    due: Due,
+) {
     if !steps.is_empty() {
         let rest = async move { while steps.next().await.is_some() {} };
-        node.spawn(async move { drop(tokio::time::timeout_at(due.deadline, rest).await) });
+        node.spawn_in(place.scope(), async move {
+            drop(tokio::time::timeout_at(due.deadline, rest).await)
+        });
     }
 }
 

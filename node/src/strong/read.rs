@@ -57,7 +57,8 @@ pub(crate) async fn get(node: &Arc<Node>, get: Get, due: Due) -> Result<Found, F
 
 /// What the owners of a strong key have agreed on, whether a transaction holds it or not.
 pub(super) async fn agreed(node: &Arc<Node>, key: Bytes, due: Due) -> Result<Kept, Failure> {
-    let (_, record) = newest(node, key, due, node.clock().now()).await?;
+    let scope = node.scope_of(due.bucket, &key);
+    let (_, record) = scope.around(newest(node, key, due, node.clock().now())).await?;
     Ok(record)
 }
 

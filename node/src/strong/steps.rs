@@ -5,7 +5,10 @@
 //!   meta   rounds   u64   this node has promised no ballot of this round, or of a later one
 //! ```
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{
+    Mutex,
+    atomic::{AtomicU64, Ordering},
+};
 
 use atoll_antientropy::{Actor, Context, ContextToken, Event, TokenError};
 use atoll_ring::Epoch;
@@ -27,7 +30,7 @@ const OF_STEPS: BucketId = BucketId([0; 16]);
 /// The greatest step of any strong key, and the greatest round.
 pub(crate) struct Steps {
     heard: AtomicU64,
-    rounds: AtomicU64,
+    rounds: Mutex<u64>,
 }
 
 impl Steps {
@@ -36,9 +39,9 @@ impl Steps {
         let noted = |row: &'static [u8]| {
             let row = Bytes::from_static(row);
             let value = disk.get(Space::Meta, &row)?;
-            value.map_or(Ok(0), |value| meta::open_number(&row, &value)).map(AtomicU64::new)
+            value.map_or(Ok(0), |value| meta::open_number(&row, &value))
         };
-        Ok(Steps { heard: noted(rows::STEPS)?, rounds: noted(rows::ROUNDS)? })
+        Ok(Steps { heard: noted(rows::STEPS)?.into(), rounds: noted(rows::ROUNDS)?.into() })
     }
 
     pub(crate) fn heard(&self) -> u64 {
@@ -60,16 +63,17 @@ impl Steps {
     /// A ballot is about to be promised, in the next commit or later.
     pub(crate) fn note_round(&self, disk: &Disk, ballot: Ballot) {
         let round = u64::from(ballot.round);
-        if self.rounds.load(Ordering::Relaxed) <= round {
-            let noted = round + ROUNDS;
-            self.rounds.fetch_max(noted, Ordering::Relaxed);
-            disk.along(meta::write_number(Bytes::from_static(rows::ROUNDS), noted));
+        // held until the note is queued: no promise of another partition may overtake it
+        let mut noted = self.rounds.lock().expect("no panic holds it");
+        if *noted <= round {
+            *noted = round + ROUNDS;
+            disk.along(meta::write_number(Bytes::from_static(rows::ROUNDS), *noted));
         }
     }
 
     /// At least what this node has promised of a key whose record is damaged.
     pub(crate) fn whatever_was_promised(&self, era: Epoch) -> Ballot {
-        let rounds = self.rounds.load(Ordering::Relaxed);
+        let rounds = *self.rounds.lock().expect("no panic holds it");
         Ballot::after_round(era, u32::try_from(rounds).unwrap_or(u32::MAX))
     }
 

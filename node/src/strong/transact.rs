@@ -29,6 +29,7 @@ use crate::{
     coordinate::{HOP_LIMIT, Place, trace::Traced},
     node::{Due, Node, failed},
     testing::mutation::{self, Mutation},
+    threads::Scope,
 };
 
 /// How long somebody waits for a transaction before it is aborted.
@@ -85,7 +86,9 @@ async fn try_transact(node: &Arc<Node>, asked: Transact, due: Due) -> Result<Vec
     let keys: Vec<Bytes> = others.iter().map(|part| part.key.clone()).collect();
     let free = |keys: Vec<Bytes>| {
         let coordinator = node.clone();
-        node.spawn(async move { drop(transaction.finish(&coordinator, &keys, false).await) });
+        node.spawn_in(Scope::Shared, async move {
+            drop(transaction.finish(&coordinator, &keys, false).await)
+        });
     };
     if mutation::is_on(Mutation::FinishEarly) && failure.is_none() {
         drop(transaction.finish(node, &keys, true).await);
@@ -223,10 +226,11 @@ impl Transaction {
             returning: false,
             operation: part.operation,
         };
+        let scope = node.scope_of(self.due.bucket, &write.key);
         let request = StrongWrite { token: part.token, phase, since: self.since, write };
         let due = Due { operation: self.id, ..self.due };
         // a step may meet another transaction, and take a step of that
-        match Box::pin(write::write(node, request, due)).await? {
+        match Box::pin(scope.around(write::write(node, request, due))).await? {
             Reply::Written(stored) => Ok(stored),
             _ => Err(Failure::refused(ErrorCode::Internal, "a step was answered as none is")),
         }
@@ -254,7 +258,7 @@ pub(super) fn committed(node: &Arc<Node>, place: &Place, wish: &Wish, others: &[
     let (place, others) = (place.clone(), others.to_vec());
     let transaction = Transaction { id: wish.id, since: wish.since, due: later(node, &place) };
     let home = node.clone();
-    node.spawn(async move {
+    node.spawn_in(place.scope(), async move {
         // if not all can be told, they ask when they are needed, or are told when the anchor has no room for more
         if transaction.tell(&home, &place.row, &others).await.is_ok() {
             // the key's next change forgets it. If there is none soon, that is a change by itself
@@ -344,7 +348,7 @@ fn look_after(node: &Arc<Node>, place: &Place, holder: u128) {
         return; // somebody does already
     }
     let (node, place) = (node.clone(), place.clone());
-    node.clone().spawn(async move {
+    node.clone().spawn_in(place.scope(), async move {
         tokio::time::sleep(PATIENCE).await;
         let due = later(&node, &place);
         if let Ok(now) = read::agreed(&node, place.key.clone(), due).await

@@ -196,7 +196,7 @@ async fn try_newer(node: &Arc<Node>, get: Get, than: u64, due: Due) -> Result<Fo
     let (shown, look) = node.watches().join(&place.row, than, node.clock().now())?;
     let changed = node.watches().keys()[&place.row].changed.clone();
     if let Some(look) = look {
-        node.spawn(follow(node.clone(), due.bucket, get.key, place.row, look));
+        node.spawn_in(place.scope(), follow(node.clone(), due.bucket, get.key, place.row, look));
     }
     let until = due.deadline - ANSWER_EARLY.min(due.deadline - node.clock().now());
     let mut is_told = false;

@@ -71,6 +71,11 @@ async fn a_node_with_an_old_view_is_not_retired() {
     assert_eq!(cluster.node(leaver).view().epoch(), joint.epoch(), "and it has not heard");
     assert_eq!(strays(&cluster, leaver).await, 0, "so it takes what it holds for its own");
     assert!(head.member(leaver).is_some(), "it was let go on the word of an old view");
+    // on several threads the next view may come between a report and the epoch that is sent with it
+    let envelope =
+        Envelope { epoch: head.epoch(), left_ms: 1000, operation: 0, bucket, trace: false, role };
+    let asked = port.call(leaver, Lane::Control, envelope, Request::Moves(MovesQuery {})).await;
+    assert!(matches!(asked, Ok((_, Reply::Failed(_)))), "it reports to a leader that is ahead");
 
     cluster.network.keep_behind(BTreeSet::new());
     tokio::time::sleep(Duration::from_secs(30)).await;

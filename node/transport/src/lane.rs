@@ -9,10 +9,16 @@ use atoll_wire::{
     limits::LANE_FRAME_BYTES_MAX,
 };
 use bytes::{Bytes, BytesMut};
-use tokio::sync::mpsc;
+use tokio::{
+    runtime::{Handle, RuntimeFlavor},
+    sync::mpsc,
+};
 
 /// Frames that may wait for the writer.
 pub(crate) const QUEUE_FRAMES_MAX: usize = 4096;
+
+/// Frames taken from the queue at a time.
+const GATHER_FRAMES: usize = 64;
 
 /// Bytes gathered before they are handed to the stream.
 const GATHER_BYTES: usize = 64 << 10;
@@ -23,8 +29,15 @@ pub(crate) async fn write<Held>(
     mut stream: quinn::SendStream,
     mut queue: mpsc::Receiver<(Encoded, Held)>,
 ) -> Result<(), quinn::WriteError> {
-    let mut batch = Vec::with_capacity(64);
-    while queue.recv_many(&mut batch, 64).await > 0 {
+    let mut batch = Vec::with_capacity(GATHER_FRAMES);
+    let is_parallel = Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
+    while queue.recv_many(&mut batch, GATHER_FRAMES).await > 0 {
+        // such a runtime runs a task right after the one that woke it, and each frame would have a packet of its own
+        if is_parallel && batch.len() < GATHER_FRAMES {
+            tokio::task::yield_now().await;
+            let room = GATHER_FRAMES - batch.len();
+            batch.extend(std::iter::from_fn(|| queue.try_recv().ok()).take(room));
+        }
         let whole = batch.iter().map(|(frame, _)| size(frame)).sum::<usize>();
         let mut out = BytesMut::with_capacity(whole.min(GATHER_BYTES));
         let mut gathered = Vec::with_capacity(batch.len());

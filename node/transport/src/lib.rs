@@ -84,7 +84,7 @@ pub trait Handler: Send + Sync {
     fn node(&self) -> NodeId;
     /// Its cluster.
     fn cluster(&self) -> ClusterId;
-    /// The epoch of its view, sent with each reply.
+    /// The epoch of its view, sent with each reply. The reply may have been made under an earlier one.
     fn epoch(&self) -> Epoch;
     /// Who may do what, as it changes. Whose certificate it revokes is not let in, and connections that are open end.
     fn access(&self) -> watch::Receiver<Arc<Access>> {

@@ -179,9 +179,12 @@ impl Peers {
             .any(|node| matches!(slots.get(node), Some(Slot { link: Err(NoLink::NotYet), .. })))
     }
 
-    /// Says how it stands with a node, and wakes who waits for that.
-    fn publish(&self, node: NodeId, link: Result<Arc<Link>, NoLink>) {
-        if let Some(slot) = self.slots.lock().expect("no panic holds it").get_mut(&node) {
+    /// Says how it stands with a node, and wakes who waits for that. A keeper that was aborted may still get here on another thread:
+    /// `dial_now` tells whether the slot is its own.
+    fn publish(&self, node: NodeId, dial_now: &Arc<Notify>, link: Result<Arc<Link>, NoLink>) {
+        if let Some(slot) = self.slots.lock().expect("no panic holds it").get_mut(&node)
+            && Arc::ptr_eq(&slot.dial_now, dial_now)
+        {
             slot.link = link;
         }
         self.changed.notify_waiters();
@@ -257,7 +260,7 @@ async fn keep(peers: Weak<Peers>, node: NodeId, address: SocketAddr, dial_now: A
                         link.close();
                         break REVOKED.to_owned();
                     }
-                    held.publish(node, Ok(link.clone()));
+                    held.publish(node, &dial_now, Ok(link.clone()));
                     drop(held);
                     tokio::select! { biased;
                         end = link.closed() => break end.to_string(),
@@ -270,7 +273,7 @@ async fn keep(peers: Weak<Peers>, node: NodeId, address: SocketAddr, dial_now: A
         };
         tracing::debug!(%node, %address, %reason, "not connected");
         let Some(held) = peers.upgrade() else { return };
-        held.publish(node, Err(NoLink::Because(reason)));
+        held.publish(node, &dial_now, Err(NoLink::Because(reason)));
         drop(held);
         is_decided = true;
         // also whoever is told to hurry leaves a moment: a peer that refuses us may speak to us all the time

@@ -15,6 +15,7 @@ use crate::{
     coordinate::{Place, peer_latency::Leg},
     node::{Due, Node},
     replica::fence,
+    testing::short_paths,
 };
 
 /// What came of asking somebody.
@@ -62,7 +63,7 @@ pub(super) struct Held {
 impl Read {
     /// Asks another node for its state of the key, or whether it is the one that we hold.
     pub(super) fn fetch(&self, who: Who, held: Option<Held>) -> Boxed<(Who, Fetched)> {
-        let held = held.filter(|_| matches!(who, Who::Owner(_)));
+        let held = held.filter(|_| matches!(who, Who::Owner(_)) && short_paths::are_on());
         let request = Fetch {
             key: self.place.key.clone(),
             durable: self.reader.durable(),

@@ -79,7 +79,7 @@ impl Read {
         };
         if let Some(room) = room {
             let node = self.node.clone();
-            node.spawn(async move {
+            node.spawn_in(self.place.scope(), async move {
                 self.mend(joined, behind).await;
                 drop(room);
             });

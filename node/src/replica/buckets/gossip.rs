@@ -19,7 +19,10 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::{sync::Semaphore, time::Instant};
 
-use crate::node::{Local, Node};
+use crate::{
+    node::{Local, Node},
+    threads::Scope,
+};
 
 /// How long a peer may take to take over or to send a registry.
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
@@ -162,7 +165,7 @@ pub(crate) async fn learn(node: &Arc<Node>, bucket: BucketId, deadline: Instant)
         if needless() {
             return; // whoever was first has asked for us too
         }
-        pull_all(node, until).await;
+        Scope::Node.around(pull_all(node, until)).await;
         if node.buckets().is_unheard_of(bucket) {
             gossip.note_asked(bucket, node.clock().now());
         }
