@@ -23,7 +23,7 @@ use super::{MENDS_MAX, Parts, Past};
 use crate::{
     audit::AuditLog,
     clock::Clock,
-    collection::{Collection, floors::Floors},
+    collection::{Collection, floors::Floors, remains},
     coordinate::{
         fair_share::FairShares, get::LargeReads, hedge::Hedge, load_shedding::LoadShedder,
         peer_latency::PeerLatencies, request_stats::RequestStats, session_quota::SessionQuotas,
@@ -135,6 +135,7 @@ impl Local {
         };
         let (began, past) = startup::begin(disk, view, *start_id, past).await?;
         summary::complete(disk).await?;
+        remains::remove_damaged_copies(disk)?;
         let buckets = Arc::new(Buckets::open(disk.clone(), view.bucket_n())?);
         let repair =
             Repair::open(disk.clone(), buckets.clone(), &parts.secret, view, *id, clock.now())?;

@@ -14,7 +14,7 @@ use futures_util::stream::{self, StreamExt as _};
 use crate::{
     node::{Local, Node},
     replica::{Own, buckets::of_row, fence},
-    storage::{Space, StoreError, Write, meta, rows, summary::Summary},
+    storage::{Space, StoreError, Write, rows, summary::Summary},
     strong,
     testing::{
         faulty_store::Step,
@@ -254,18 +254,9 @@ async fn send(
     row: Bytes,
     digest: [u8; 16],
 ) -> Result<bool, StoreError> {
-    let value = node.disk().get(Space::Data, &row)?;
-    let record = match Own::of(&row, value.clone()) {
-        Own::Known(record) => record,
-        // nothing in it can be brought to anybody
-        Own::Missing | Own::Corrupt => {
-            if let Some(damaged) = value.filter(|_| is_stray(node, partition, &row)) {
-                let kept = meta::write(rows::damaged(&row), &damaged);
-                drop(node.disk().write(vec![kept], Ack::Written));
-            }
-            forget(node, partition, &row, &digest)?;
-            return Ok(true);
-        }
+    let Some(record) = Own::of(&row, node.disk().get(Space::Data, &row)?).record() else {
+        forget(node, partition, &row, &digest)?; // nothing in it can be brought to anybody
+        return Ok(true);
     };
     let Some((bucket, key)) = rows::bucket_and_key(&row) else { return Ok(false) };
     let replicate = Replicate::durably(key, record.bytes);

@@ -11,7 +11,6 @@
 //!   meta        doubt/<partition>         the owners still to be compared with, 4 bytes each
 //!   meta        unheard/<partition>       owners that have not said for sure what they have of strong keys
 //!   quarantine  <data row>                the damaged record as it was found; while it is here the key is in doubt
-//!   meta        damaged/<row>             what was damaged and puts no key in doubt by itself, as it was found
 //! ```
 //!
 //! How the doubt of a key ends is told in `repair/quarantine`.
@@ -368,7 +367,6 @@ impl Doubt {
         match rows::partition_of_data(row) {
             Some(partition) if full && !owners.is_empty() => {
                 writes.extend(self.begin("many records are damaged", [(partition, owners)], now));
-                writes.push(meta::write(rows::damaged(row), &damaged));
             }
             Some(_) | None => {
                 let mut state = self.state();
@@ -545,8 +543,7 @@ mod tests {
                 others.iter().all(|owner| doubt.to_compare_with(*owner).contains(&Partition(0)))
             );
         }
-        let kept = store.get(Space::Meta, &rows::damaged(&row(4))).expect("memory");
-        assert!(kept.is_some_and(|kept| kept.starts_with(&damaged())));
+        assert_eq!(store.get(Space::Quarantine, &row(4)).expect("memory"), None);
     }
 
     /// A comparison ends the doubt of the damage it knew of, and not that of a later one.

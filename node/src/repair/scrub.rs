@@ -1,7 +1,7 @@
 //! The scrub: everything on the disk is read once in a while, because damage that nobody reads is found when it is too late.
 //!
 //! Records and hints are read a few at a time, with pauses so long that all of them take the period. A record that is not
-//! what was written is set aside and fetched anew ([`super::quarantine`]), a hint is set aside. The share of time is bounded:
+//! what was written is set aside and fetched anew ([`super::quarantine`]), a hint is dropped. The share of time is bounded:
 //! if the period is too short for the disk, the scrub takes longer. Small stores are done earlier, for a pause is an hour
 //! at most.
 //!
@@ -221,14 +221,14 @@ fn check_said(node: &Local, row: &Bytes, value: &Bytes, record: &Record) -> Resu
     Ok(())
 }
 
-/// Some hints. A damaged one is set aside.
+/// Some hints. A damaged one is dropped.
 fn read_hints(node: &Local, after: &Bytes) -> Result<Step, StoreError> {
     let after = (!after.is_empty()).then_some(&after[..]);
     let hints = node.disk().scan(Space::Hints, b"", after, STEP)?;
     for (row, value) in &hints {
         if let Own::Corrupt = Own::of(row, Some(value.clone())) {
             node.count_corrupt();
-            node.hints().set_aside(row, value)?;
+            node.hints().forget(row, value)?;
         }
     }
     let last = hints.last().filter(|_| hints.len() == STEP).map(|(row, _)| row.clone());

@@ -34,7 +34,6 @@ use crate::{
     storage::{
         Space, StoreError, Write,
         commit::{Disk, Ticket},
-        meta,
         record::{Note, Record},
         rows,
     },
@@ -174,12 +173,8 @@ impl Hints {
             held.bytes = bytes;
             held.count += u64::from(before.is_none());
         }
-        let mut writes = Vec::new();
-        if let (Own::Corrupt, Some(damaged)) = (Own::of(&row, earlier.clone()), earlier) {
-            writes.push(meta::write(rows::damaged(&row), &damaged));
-        }
-        writes.push(Write { space: Space::Hints, row, value: Some(value) });
-        let kept = self.disk.write(writes, Ack::Durable);
+        let write = Write { space: Space::Hints, row, value: Some(value) };
+        let kept = self.disk.write(vec![write], Ack::Durable);
         self.added.notify_waiters();
         Ok(Some(kept))
     }
@@ -202,26 +197,13 @@ impl Hints {
         Ok(true)
     }
 
-    /// Forgets a hint of a bucket that was dropped, whoever it is for.
+    /// Forgets a hint that is of no use, whoever it is for: its bucket was dropped, or it is damaged. The write that a damaged one stood
+    /// for is with those who have acknowledged it too.
     pub(crate) fn forget(&self, row: &Bytes, value: &Bytes) -> Result<(), StoreError> {
         match rows::target_of_hint(row) {
             Some(target) => self.delivered(target, row, value).map(drop),
             None => Ok(()),
         }
-    }
-
-    /// Nothing in a damaged hint can be brought to anybody. It goes out of the way, and is kept for whoever wants to look at
-    /// it. The write it stood for is with those who have acknowledged it too.
-    pub(crate) fn set_aside(&self, row: &Bytes, damaged: &Bytes) -> Result<(), StoreError> {
-        if self.disk.get(Space::Hints, row)?.as_ref() != Some(damaged) {
-            return Ok(()); // a new one has taken its place
-        }
-        if let Some(target) = rows::target_of_hint(row) {
-            self.removed(target, damaged);
-        }
-        let gone = Write { space: Space::Hints, row: row.clone(), value: None };
-        self.disk.write(vec![meta::write(rows::damaged(row), damaged), gone], Ack::Written);
-        Ok(())
     }
 
     fn removed(&self, target: NodeId, value: &Bytes) {
@@ -444,9 +426,9 @@ async fn deliver_all(
                 pass.delivered += u64::from(node.hints().delivered(target, &row, &value)?);
             }
             Delivery::Damaged => {
-                tracing::warn!(%target, "a hint is damaged and cannot be delivered; it is set aside");
+                tracing::warn!(%target, "a hint is damaged and cannot be delivered; it is dropped");
                 node.count_corrupt();
-                node.hints().set_aside(&row, &value)?;
+                node.hints().forget(&row, &value)?;
             }
             Delivery::NotNow if refused.len() < REFUSED_MAX => {
                 refused.insert(row);

@@ -123,13 +123,6 @@ pub fn partition_of_data(row: &[u8]) -> Option<Partition> {
     Some(Partition(u16::from_be_bytes(*row.first_chunk()?)))
 }
 
-/// Where what lay in a damaged row is kept.
-pub fn damaged(row: &[u8]) -> Bytes {
-    let mut name = BytesMut::from(DAMAGED);
-    name.put_slice(row);
-    name.freeze()
-}
-
 /// The token in the name of a data row.
 pub fn token_of_data(row: &[u8]) -> Option<Token> {
     Some(Token(u64::from_be_bytes(row.get(2..10)?.try_into().ok()?)))
@@ -175,10 +168,10 @@ pub fn retired(id: BucketId) -> Bytes {
 }
 
 /// Whether a row of the node's own is true of any life of it, and so belongs into a backup: buckets and who may use them, the ring, floors, what is
-/// damaged and doubted. Which dots it has given out, how it has voted and what it remembers of others is true of one life
+/// doubted. Which dots it has given out, how it has voted and what it remembers of others is true of one life
 /// only, and a restored node begins another.
 pub fn is_of_any_life(row: &[u8]) -> bool {
-    [BUCKET, RETIRED, PASSED, DOUBT, DAMAGED, FLOOR].iter().any(|begin| row.starts_with(begin))
+    [BUCKET, RETIRED, PASSED, DOUBT, FLOOR].iter().any(|begin| row.starts_with(begin))
         || [VIEW, ACCESS, SUMMARIES].contains(&row)
 }
 
@@ -198,7 +191,7 @@ pub const PASSED: &[u8] = b"passed/";
 pub const PEER: &[u8] = b"peer/";
 /// What the names of all rows about doubt begin with.
 pub const DOUBT: &[u8] = b"doubt/";
-/// What the names of all rows begin with that keep what lay in a damaged row.
+/// What the names of all rows begin with in which earlier versions kept damaged hints and strays.
 pub const DAMAGED: &[u8] = b"damaged/";
 /// What the names of all rows about owners that were not heard begin with.
 pub const UNHEARD: &[u8] = b"unheard/";
@@ -250,8 +243,7 @@ mod tests {
     #[test]
     fn what_belongs_into_a_backup() {
         let actor = Actor { node: 3, incarnation: 9 };
-        let kept =
-            [bucket(BucketId([1; 16])), passed(Epoch(2)), doubt(Partition(1)), damaged(b"x")];
+        let kept = [bucket(BucketId([1; 16])), passed(Epoch(2)), doubt(Partition(1))];
         assert!(kept.iter().all(|row| is_of_any_life(row)));
         assert!(is_of_any_life(VIEW) && is_of_any_life(SUMMARIES));
         let left = [SEQUENCE, INCARNATION, LOST, SCRUB, UNCLEAN_STARTS, CLEAN, b"raft/vote"];

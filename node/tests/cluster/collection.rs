@@ -388,6 +388,29 @@ async fn a_damaged_floor_comes_back_with_the_next_round() {
     assert_gone(&cluster, KEY).await;
 }
 
+/// A damaged hint was kept for ever with its value, in a row of the node's own. Such rows of earlier versions go at the start.
+#[tokio::test(start_paused = true)]
+async fn a_damaged_hint_leaves_nothing() {
+    let mut cluster = collecting(4).await;
+    let (owners, fallback) = (cluster.owners(KEY), cluster.not_owner(KEY));
+    cluster.crash(owners[2]);
+    cluster.settle().await;
+    cluster.put(owners[0], KEY, "secret", &blind(), &sloppy_w(3)).await.expect("a fallback is up");
+    cluster.crash(fallback);
+    let hint = rows::hint(owners[2], &cluster.row(KEY));
+    assert!(cluster.store(fallback).damage(Space::Hints, &hint));
+    let (row, value) = ([rows::DAMAGED, &hint].concat().into(), Some("secret".into()));
+    cluster.store(fallback).apply(&[Write { space: Space::Meta, row, value }]).expect("memory");
+    cluster.boot_all(&[owners[2], fallback]).await;
+    cluster.settle().await;
+    delete(&cluster, KEY).await;
+    sleep(DOUBT).await;
+    let is_secret = |value: Bytes| value.windows(6).any(|bytes| bytes == b"secret");
+    for node in cluster.up() {
+        assert!(!cluster.backup(node).into_iter().filter_map(|row| row.value).any(is_secret));
+    }
+}
+
 /// Between owners with equal floors a missing record is a loss to be repaired, not a delete to be spread.
 #[tokio::test(start_paused = true)]
 pub async fn a_record_that_vanishes_unnoticed_is_repaired() {

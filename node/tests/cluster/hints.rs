@@ -296,7 +296,7 @@ fn unsendable(target: NodeId, data_row: &Bytes) -> Write {
     Write { space: Space::Hints, row, value }
 }
 
-/// A damaged hint is not delivered and not deleted: it is counted and set aside. The others arrive, and a write that would
+/// A damaged hint is not delivered: it is counted and dropped. The others arrive, and a write that would
 /// join it is kept.
 #[tokio::test(start_paused = true)]
 async fn a_damaged_hint_is_set_aside_and_holds_up_nobody() {
@@ -325,11 +325,7 @@ async fn a_damaged_hint_is_set_aside_and_holds_up_nobody() {
     let status = cluster.status(fallbacks[0]).await;
     assert_eq!(status.hints, 0);
     assert!(status.corrupt_records > 0);
-    for key in &keys[..2] {
-        let aside = rows::damaged(&rows::hint(owners[2], &cluster.row(key)));
-        let kept = cluster.store(fallbacks[0]).get(Space::Meta, &aside).expect("memory");
-        assert!(kept.is_some(), "{key}");
-    }
+    assert_eq!(cluster.store(fallbacks[0]).rows(Space::Hints), 0);
 }
 
 /// The own hint of a fallback that has to coordinate holds bytes that are no state, though their checksum is right. The

@@ -42,7 +42,7 @@ async fn a_scrub_finds_and_mends_what_is_damaged() {
     }
 }
 
-/// Damaged hints are set aside, and the others wait on.
+/// Damaged hints are dropped, and the others wait on.
 #[tokio::test(start_paused = true)]
 async fn a_scrub_reads_hints_too() {
     let mut cluster = Cluster::start(5).await;
@@ -60,8 +60,7 @@ async fn a_scrub_reads_hints_too() {
     tokio::time::sleep(7 * MINUTE).await;
     let status = cluster.status(fallbacks[0]).await;
     assert_eq!((status.hints, status.corrupt_records), (19, 1));
-    let aside = cluster.store(fallbacks[0]).get(Space::Meta, &rows::damaged(&row));
-    assert!(aside.expect("memory").is_some());
+    assert_eq!(cluster.store(fallbacks[0]).get(Space::Hints, &row).expect("memory"), None);
 }
 
 /// A node that is killed every few minutes gets through as well: it goes on where it was.
