@@ -41,6 +41,9 @@ const REST_MIN: Duration = Duration::from_millis(10);
 /// Expired values that are deleted together. They share messages and fsyncs.
 const EXPIRED_AT_ONCE: usize = 128;
 
+/// An owner leaves an expired value for so long to each owner before it that is up. One that is read-only may not hold the value at all.
+const EXPIRY_PATIENCE_MS: u64 = 60_000;
+
 /// Sweeps the partitions in which there is something to do. For ever.
 pub(crate) async fn watch(node: Arc<Node>, period: Duration) {
     let mut sweep =
@@ -79,9 +82,7 @@ impl Sweep<'_> {
         for partition in node.view().partitions().all() {
             let collects = has_tombstones_to_look_at(node, partition);
             let next_expiry = node.repair().trees.next_expiry_ms(partition);
-            let is_due = next_expiry < u64::MAX
-                && Some(next_expiry) <= past_ms(node)
-                && deletes_expired(node, partition);
+            let is_due = next_expiry < u64::MAX && Some(next_expiry) <= due_ms(node, partition);
             if is_due && may_expire.is_none() {
                 may_expire = Some(!self.hears_older_version().await);
             }
@@ -106,7 +107,7 @@ impl Sweep<'_> {
         loop {
             let page = node.disk().scan_queued(Space::Digests, &prefix, after.as_deref(), PAGE)?;
             after = page.get(PAGE - 1).map(|(row, _)| row.clone());
-            let past_ms = past_ms(node);
+            let (past_ms, due_ms) = (past_ms(node), due_ms(node, partition));
             for (row, said) in page {
                 match Summary::read(&said).lifetime {
                     Lifetime::Tombstone if collects => {
@@ -114,7 +115,7 @@ impl Sweep<'_> {
                             self.rest += REST_PER_ROW;
                         }
                     }
-                    Lifetime::Expires(end) if expires && Some(end) <= past_ms => {
+                    Lifetime::Expires(end) if expires && Some(end) <= due_ms => {
                         self.expired.push((row, end));
                     }
                     Lifetime::Expires(end) => {
@@ -240,9 +241,10 @@ fn past_ms(node: &Local) -> Option<u64> {
     node.hybrid_clock().past_for_most_ms(&**node.clock(), node.others().len())
 }
 
-/// Whether this node deletes the expired values of a partition: it is the first owner that is up. Two that do so do no harm.
-fn deletes_expired(node: &Local, partition: Partition) -> bool {
+/// This node deletes those values of a partition that expired by this time. Two owners that delete the same value do no harm.
+fn due_ms(node: &Local, partition: Partition) -> Option<u64> {
     let owners = node.view().owners(partition).all();
-    let mut before = owners.iter().take_while(|owner| **owner != node.id());
-    owners.contains(&node.id()) && before.all(|owner| node.failure_detector().is_down(*owner))
+    let before = &owners[..owners.iter().position(|owner| *owner == node.id())?];
+    let up = before.iter().filter(|owner| !node.failure_detector().is_down(**owner)).count();
+    past_ms(node)?.checked_sub(up as u64 * EXPIRY_PATIENCE_MS)
 }

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use atoll_antientropy::{Actor, Context, Event, Kind, Operation, State};
 use atoll_node::{
     COLLECTION_PERIOD, HintLimits,
-    storage::{Space, Store as _, Write, rows},
+    storage::{Room, Space, Store as _, Write, rows},
 };
 use atoll_ring::{Command, Entry, Epoch, NodeId, Plan, Wish};
 use atoll_wire::{
@@ -462,6 +462,23 @@ pub async fn an_expired_value_goes_and_then_its_key() {
         sleep(ROUNDS).await;
         assert_no_rows(&cluster);
     }
+}
+
+/// Only the first owner deleted expired values. While its disk was full it took none, so they stayed with the others for ever.
+#[tokio::test(start_paused = true)]
+async fn values_expire_although_the_first_owner_is_read_only() {
+    let cluster = collecting(3).await;
+    let bucket = Bucket::create(&cluster, Kind::Register).await;
+    let owners = bucket.owners(KEY);
+    cluster.store(owners[0]).set_room(Some(Room { free_bytes: 0, total_bytes: 1 << 30 }));
+    cluster.settle().await;
+    bucket.change(owners[1], KEY, &put("v"), &Said::ttl_ms(1000), &w(2)).await.expect("two");
+    sleep(ROUNDS).await;
+    let whole_bucket = Request::Remains(RemainsQuery { key: Bytes::new() });
+    let counted = bucket.client().call(owners[1], whole_bucket, 1000).await;
+    assert!(matches!(counted, Ok(Reply::Remains(Remains { expired: 1, .. }))), "{counted:?}");
+    sleep(2 * DOUBT).await;
+    assert_no_rows(&cluster);
 }
 
 #[tokio::test(start_paused = true)]
