@@ -138,7 +138,8 @@ impl Deleted {
 /// Since when, and for what, the oldest tombstones of the cluster wait; none if they are collected as usual.
 pub async fn longest_wait(client: &Client, nodes: &[NodeId]) -> Option<String> {
     let statuses = join_all(nodes.iter().map(|node| client.status(*node, ANSWER_LIMIT))).await;
-    collection_waits(&statuses.into_iter().flatten().max_by_key(|it| it.collection_lag_ms)?)
+    let waiting = statuses.into_iter().flatten().filter(|it| !it.collection_obstacle.is_empty());
+    collection_waits(&waiting.max_by_key(|it| it.collection_lag_ms)?)
 }
 
 async fn ask_all(

@@ -20,7 +20,7 @@ use std::{
 };
 
 use atoll_antientropy::Floor;
-use atoll_ring::{NodeId, Partition, View};
+use atoll_ring::{MemberState, NodeId, Partition, View};
 use atoll_transport::CallError;
 use atoll_wire::{
     Collect, CollectStep, Collected, FrameError, Lane, Reply, Request, Shard, ShardFloors,
@@ -92,7 +92,10 @@ impl Collection {
         let lag = oldest.map_or(Duration::ZERO, |since| node.clock().now() - since);
         let obstacle = match self.period {
             Some(period) if lag > period * PERIODS_UNTIL_REPORTED => {
-                absent(node).unwrap_or_else(|| state.obstacle.clone())
+                let told = Some(state.obstacle.clone()).filter(|why| !why.is_empty());
+                absent(node).or(told).unwrap_or_else(|| {
+                    format!("{} leads the rounds: does it hear all members?", leader(node))
+                })
             }
             Some(_) | None => String::new(),
         };
@@ -112,13 +115,23 @@ fn raise(node: &Local, floors: ShardFloors) {
     node.floors().raise(floors);
 }
 
+/// The member with the lowest number.
+fn leader(node: &Local) -> NodeId {
+    node.others().into_iter().fold(node.id(), NodeId::min)
+}
+
 /// The members without which there is no round, in words; none if all are up.
 fn absent(node: &Local) -> Option<String> {
+    let view = node.view();
+    let is_dead = |id: &NodeId| view.member(*id).is_some_and(|it| it.state == MemberState::Dead);
     let down = node.others().into_iter().filter(|other| !node.failure_detector().is_up(*other));
-    let down: Vec<String> = down.map(|other| other.to_string()).collect();
-    (!down.is_empty()).then(|| {
-        format!("{} must be started, or removed (atoll cluster remove --dead)", down.join(" and "))
-    })
+    let (dead, down): (Vec<NodeId>, Vec<NodeId>) = down.partition(is_dead);
+    let (nodes, advice) = match down.is_empty() {
+        true => (dead, "must be out of the ring first (atoll ring moves)"),
+        false => (down, "must be started, or removed (atoll cluster remove --dead)"),
+    };
+    let names: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
+    (!names.is_empty()).then(|| format!("{} {advice}", names.join(" and ")))
 }
 
 /// Whether a node is one of the owners of a shard.

@@ -25,7 +25,7 @@ use atoll_wire::{
 };
 use futures_util::future::try_join_all;
 
-use super::{NoAnswer, RING_CHANGES, absent, ask, step};
+use super::{NoAnswer, RING_CHANGES, absent, ask, leader, step};
 use crate::node::Node;
 
 /// The pause before the fence is this share of a period: changes that are on their way arrive, instead of being refused.
@@ -39,7 +39,7 @@ pub(crate) async fn lead(node: Arc<Node>, period: Duration) {
     let (mut number, mut obstacle) = (node.start_id(), String::new());
     loop {
         tokio::time::sleep(period).await;
-        if node.others().iter().any(|other| *other < node.id()) || absent(&node).is_some() {
+        if leader(&node) != node.id() || absent(&node).is_some() {
             continue;
         }
         let told = std::mem::take(&mut obstacle);

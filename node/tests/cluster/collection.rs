@@ -194,6 +194,21 @@ async fn tombstones_wait_for_an_owner_that_is_away() {
     assert_eq!((status.collected, status.collection_lag_ms), (1, 0));
 }
 
+/// The leader alone missed a member, and began no round. The others waited without a word.
+#[tokio::test(start_paused = true)]
+async fn a_pause_is_reported_whoever_knows_the_reason() {
+    let cluster = collecting(3).await;
+    write(&cluster, KEY, "v").await;
+    delete(&cluster, KEY).await;
+    cluster.network.cut(NodeId(1), NodeId(3));
+    cluster.network.cut(NodeId(3), NodeId(1));
+    sleep(DOUBT).await;
+    for (node, reason) in [(1, "n3 must be started"), (2, "n1 leads"), (3, "n1 must be started")] {
+        let obstacle = cluster.status(NodeId(node)).await.collection_obstacle;
+        assert!(obstacle.contains(reason), "n{node}: {obstacle}");
+    }
+}
+
 /// A member that never comes back holds rounds up until it is removed. Then its events are collected like any others.
 #[tokio::test(start_paused = true)]
 async fn a_removed_member_is_not_waited_for() {
@@ -206,6 +221,8 @@ async fn a_removed_member_is_not_waited_for() {
     change_ring(&mut cluster, plan.command()).await;
     change_ring(&mut cluster, Command::Begin { partitions: plan.order.clone() }).await;
     sleep(ROUNDS).await;
+    let obstacle = cluster.status(cluster.owners(KEY)[1]).await.collection_obstacle;
+    assert!(obstacle.starts_with(&format!("{node} must be out of the ring")), "{obstacle}");
     let partitions = plan.order.iter().map(|at| (*at, cluster.view.epoch())).collect();
     change_ring(&mut cluster, Command::Finish { partitions }).await;
     assert_eq!(cluster.status(cluster.owners(KEY)[0]).await.tombstones, 1);
