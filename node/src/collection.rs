@@ -86,6 +86,12 @@ impl Collection {
         Collection { period, state: Mutex::default() }
     }
 
+    /// A tombstone or an obsolete record was removed. Its space is asked back when that is worth it, or the disk is full.
+    pub(crate) fn count_collected(&self, node: &Local) {
+        node.disk_space().removed();
+        self.state().collected += 1;
+    }
+
     pub(crate) fn status(&self, node: &Local) -> Status {
         let state = self.state();
         let oldest = state.wanted.values().map(|(_, since)| *since).min();

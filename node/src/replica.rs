@@ -545,6 +545,9 @@ fn join_across_floors(
     let joined = floor.join(own.clone(), incoming)?.state;
     if floor.held.stands_for(&joined) {
         remove(node, row).map_err(|error| stopping(&error))?;
+        if before.is_some() {
+            node.collection().count_collected(node);
+        }
     } else if joined != own {
         node.takes_change(joined.is_tombstone())?;
         return Ok(store(node, row, note.as_ref(), before, &joined, ack));

@@ -211,8 +211,7 @@ fn collect(
             && needed.context().without(floor.context()) != *needed.context());
     if floor.covers(&needed) || too_early {
         replica::remove(node, row)?;
-        node.disk_space().removed();
-        node.collection().state().collected += 1;
+        node.collection().count_collected(node);
     } else {
         wanted.entry(shard).or_default().join(&needed);
     }

@@ -167,7 +167,8 @@ pub async fn a_restored_disk_brings_nothing_back() {
         assert_eq!(bucket.shown(owners[2], KEY).await, nothing, "{kind}");
         sleep(DOUBT).await;
         assert_no_rows(&cluster);
-        assert_eq!(cluster.status(owners[2]).await.partitions_in_doubt, 0);
+        let status = cluster.status(owners[2]).await;
+        assert_eq!((status.partitions_in_doubt, status.collected), (0, 1));
     }
 }
 
