@@ -177,7 +177,10 @@ impl Floors {
             held.join(&floor);
             meta::write(rows::floor(shard), &held.encode())
         };
-        self.write(floors.into_iter().map(raise).collect());
+        let writes = floors.into_iter().map(raise).collect();
+        if !mutation::is_on(Mutation::ForgetFloor) {
+            self.write(writes);
+        }
     }
 
     /// Refuses changes under these floors from now on.

@@ -145,11 +145,13 @@ pub enum Mutation {
     CollectWithoutFence,
     /// The floor also keeps out a value that an owner with the same floor holds.
     FloorAgainstOwners,
+    /// A floor is not stored: after a restart nothing is remembered of what was collected.
+    ForgetFloor,
 }
 
 impl Mutation {
     /// All of them.
-    pub const ALL: [Mutation; 68] = [
+    pub const ALL: [Mutation; 69] = [
         Mutation::SkipFsync,
         Mutation::ReuseDot,
         Mutation::DotOutsideTurn,
@@ -218,6 +220,7 @@ impl Mutation {
         Mutation::ExpireAlone,
         Mutation::CollectWithoutFence,
         Mutation::FloorAgainstOwners,
+        Mutation::ForgetFloor,
     ];
 }
 

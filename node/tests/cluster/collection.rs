@@ -172,6 +172,76 @@ pub async fn a_restored_disk_brings_nothing_back() {
     }
 }
 
+/// The same for a log that has lost its end, and for a copy from before an earlier loss of the whole disk.
+#[tokio::test(start_paused = true)]
+async fn a_lost_tail_and_a_copy_of_a_former_life_bring_nothing_back() {
+    for was_wiped in [false, true] {
+        let mut cluster = collecting(3).await;
+        cluster.release_exchange();
+        let owner = cluster.owners(KEY)[2];
+        write(&cluster, KEY, "v").await;
+        let backup = cluster.backup(owner);
+        if was_wiped {
+            cluster.wipe(owner);
+            cluster.boot(owner).await;
+            sleep(DOUBT).await;
+        }
+        collected(&cluster, KEY).await;
+        cluster.crash(owner);
+        cluster.lose_tail(owner, &backup);
+        cluster.boot(owner).await;
+        assert_eq!(values(&cluster.get(owner, KEY, &r(1)).await.expect("up")), [""; 0]);
+        sleep(DOUBT).await;
+        assert_no_rows(&cluster);
+    }
+}
+
+/// A member that owns nothing of the key may hold a hint of it, and an owner in doubt may lack what it should pass on.
+#[tokio::test(start_paused = true)]
+async fn tombstones_wait_for_any_member_and_for_doubt_to_end() {
+    let mut cluster = collecting(4).await;
+    cluster.release_exchange();
+    let (owners, other) = (cluster.owners(KEY), cluster.not_owner(KEY));
+    write(&cluster, KEY, "v").await;
+    cluster.crash(other);
+    delete(&cluster, KEY).await;
+    sleep(DOUBT).await;
+    let obstacle = cluster.status(owners[0]).await.collection_obstacle;
+    assert!(obstacle.starts_with(&format!("{other} must be started")), "{obstacle}");
+
+    cluster.wipe(owners[2]);
+    cluster.boot_all(&[other, owners[2]]).await;
+    sleep(ROUNDS).await;
+    let obstacle = cluster.status(owners[0]).await.collection_obstacle;
+    assert!(obstacle.starts_with(&format!("{} has lost data", owners[2])), "{obstacle}");
+    sleep(DOUBT).await;
+    assert_no_rows(&cluster);
+}
+
+/// Partitions get more owners and then fewer again. Tombstones wait meanwhile, and the floor holds afterwards.
+#[tokio::test(start_paused = true)]
+async fn the_floor_follows_the_number_of_replicas() {
+    let mut cluster = collecting(4).await;
+    let old = collected(&cluster, KEY).await;
+    let other = &cluster.neighbours(KEY, 2)[1];
+    for replicas in [4, 3] {
+        let plan = Plan::of(&cluster.view, &Wish::Replicas { replicas }).expect("four nodes");
+        change_ring(&mut cluster, plan.command()).await;
+        change_ring(&mut cluster, Command::Begin { partitions: plan.order.clone() }).await;
+        let first = cluster.owners(KEY)[0];
+        cluster.put(first, other, "v", &blind(), &w(2)).await.expect("up");
+        cluster.delete(first, other, &blind(), &w(2)).await.expect("up");
+        sleep(DOUBT).await;
+        let obstacle = cluster.status(first).await.collection_obstacle;
+        assert!(obstacle.ends_with("is moving"), "{obstacle}");
+        let partitions = plan.order.iter().map(|at| (*at, cluster.view.epoch())).collect();
+        change_ring(&mut cluster, Command::Finish { partitions }).await;
+        arrives_late(&cluster, &old).await;
+        sleep(DOUBT).await;
+        assert_no_rows(&cluster);
+    }
+}
+
 /// Rounds wait for an owner that is away, and `status` says for whom. When it is back its value goes, too.
 #[tokio::test(start_paused = true)]
 async fn tombstones_wait_for_an_owner_that_is_away() {

@@ -105,6 +105,7 @@ pub fn word(mutation: Mutation) -> &'static str {
         Mutation::ExpireAlone => "expire-alone",
         Mutation::CollectWithoutFence => "collect-without-fence",
         Mutation::FloorAgainstOwners => "floor-against-owners",
+        Mutation::ForgetFloor => "forget-floor",
     }
 }
 
@@ -205,6 +206,7 @@ pub fn place(mutation: Mutation) -> Where {
         | Mutation::ExpireAll
         | Mutation::CollectWithoutFence
         | Mutation::FloorAgainstOwners
+        | Mutation::ForgetFloor
         | Mutation::ExpireAlone => Where::Story,
         Mutation::ReuseActor
         | Mutation::SkipFsync

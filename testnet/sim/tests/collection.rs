@@ -15,12 +15,13 @@ mod stories;
 
 #[test]
 fn each_deliberate_bug_is_noticed() {
-    let table: [(Mutation, fn()); 13] = [
+    let table: [(Mutation, fn()); 14] = [
         (Mutation::GracePeriod, stories::a_restored_disk_brings_nothing_back),
         (Mutation::CollectPartlyCovered, stories::a_tombstone_partly_under_the_floor_stays),
         (Mutation::IgnoreHints, stories::a_value_that_only_a_hint_holds_is_not_lost),
         (Mutation::SkipComparison, stories::a_round_brings_a_delete_to_all_owners),
         (Mutation::FloorForAbsentOnly, stories::a_late_state_brings_nothing_back),
+        (Mutation::ForgetFloor, stories::a_late_state_brings_nothing_back),
         (Mutation::FloorFirst, stories::a_restored_disk_brings_nothing_back),
         (Mutation::CopyWithoutFloor, stories::the_floor_moves_with_its_partition),
         (Mutation::KeepFloor, stories::the_floor_moves_with_its_partition),
