@@ -6,8 +6,9 @@
 //!   cargo run --release -p atoll-bench --example churn -- 2000 3600
 //! ```
 //!
-//! The arguments are keys per second, and seconds. No key is used twice. Each lives for 50 s: three of four are then read once and
-//! deleted, the fourth expires. Every ten seconds a line says what the fullest node holds, until no node holds anything.
+//! The arguments are keys per second, and seconds. No key is used twice. Each lives until 100,000 more are written: three of four are
+//! then read once and deleted, the fourth expires. Every ten seconds a line says what the fullest node holds, until no node holds
+//! anything. `.ci/churn` kills and restores nodes around it.
 
 use std::{env, error::Error, time::Duration};
 
@@ -15,7 +16,7 @@ use atoll_client::{Client, NodeStatus, Options, Profile, Ttl};
 use futures_util::{StreamExt as _, future::join_all, stream};
 use tokio::time::{Instant, sleep, sleep_until};
 
-const LIFE: Duration = Duration::from_secs(50);
+const LIVING_KEYS: u64 = 100_000;
 const VALUE: &[u8] = &[b'x'; 1024];
 const IN_FLIGHT: usize = 256;
 const RETRY_AFTER: Duration = Duration::from_millis(200);
@@ -30,7 +31,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         return Err("usage: churn KEYS_PER_SECOND SECONDS".into());
     };
     let client = &Client::connect(&Profile::load(env::var("ATOLL_CLUSTER")?.as_ref())?).await?;
-    let began = Instant::now();
+    let (began, life) = (Instant::now(), Duration::from_millis(LIVING_KEYS * 1000 / rate));
     let due = |key: u64| began + Duration::from_millis(key * TICKS / rate * 1000 / TICKS);
     let (written, to_consume) = tokio::sync::mpsc::unbounded_channel();
     let produced = stream::iter(0..rate * seconds).for_each_concurrent(IN_FLIGHT, move |key| {
@@ -38,7 +39,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         async move {
             sleep_until(due(key)).await;
             let expires = key % 4 == 0;
-            produce(client, key, if expires { Ttl::For(LIFE) } else { Ttl::ForEver }).await;
+            produce(client, key, if expires { Ttl::For(life) } else { Ttl::ForEver }).await;
             if !expires {
                 written.send(key).expect("the consumer ends last");
             }
@@ -46,7 +47,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     });
     let keys = stream::unfold(to_consume, async |mut keys| Some((keys.recv().await?, keys)));
     let consumed = keys.for_each_concurrent(IN_FLIGHT, async |key| {
-        sleep_until(due(key) + LIFE).await;
+        sleep_until(due(key) + life).await;
         consume(client, key).await;
     });
     tokio::join!(produced, consumed, report(client, began));
