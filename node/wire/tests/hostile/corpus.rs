@@ -3,15 +3,18 @@
 use std::{fs, path::PathBuf};
 
 use atoll_antientropy::{
-    Actor, Context, ContextToken, DotNote, Event, Field, FieldChange, Hybrid, Increment,
+    Actor, Context, ContextToken, DotNote, Event, Field, FieldChange, Floor, Hybrid, Increment,
     Kind as ValueKind, Operation, Secret, Stamp, State,
 };
-use atoll_ring::{ClusterId, Member, MemberState, NodeId, Partitions, Quorum, QuorumRequest, View};
+use atoll_ring::{
+    ClusterId, Member, MemberState, NodeId, Partition, Partitions, Quorum, QuorumRequest, View,
+};
 use atoll_wire::{
     BackupPage, BackupRow, Covered, Dumped, DumpedRow, Explained, Kind, LEGS_NODES_MAX, MoveReport,
-    MovesReport, NodeStatus, PartitionRepair, RepairReport,
+    MovesReport, NodeStatus, PartitionRepair, RepairReport, Shard,
+    collection::encode_floors,
     limits::{
-        COMPARE_TAIL_BYTES_MAX, DUMP_ROWS_MAX, DUMP_TAIL_BYTES_MAX, FAULT_LINKS_MAX,
+        BATCH_MAX, COMPARE_TAIL_BYTES_MAX, DUMP_ROWS_MAX, DUMP_TAIL_BYTES_MAX, FAULT_LINKS_MAX,
         HEADER_BYTES_MAX, VIEW_TAIL_BYTES_MAX,
     },
 };
@@ -53,6 +56,8 @@ pub fn good() -> Vec<(String, Bytes)> {
         small("report", RepairReport::of(&[partition(3), partition(1023)]).partitions.to_vec()),
         small("moves", moves(&[moving(3), moving(1023)])),
         small("covered", covered()),
+        small("batch", batch(2)),
+        small("floors", floors(&[3, 1023])),
         small("view", postcard::to_stdvec(&view(4)).expect("in memory")),
         small("view.json", serde_json::to_vec(&view(4)).expect("in memory")),
     ]);
@@ -344,12 +349,22 @@ fn covered() -> Vec<u8> {
     Covered::of(0, [(&b"a row"[..], [1; 16]), (b"", [2; 16])]).rows.to_vec()
 }
 
+fn batch(frames: usize) -> Vec<u8> {
+    frame(Kind::Fetch.number(), 0, &[0; 20], &[]).repeat(frames)
+}
+
+fn floors(partitions: &[u16]) -> Vec<u8> {
+    let shard = |at: &u16| Shard { partition: Partition(*at), copies: 3 };
+    let encoded = |shard| encode_floors(&[(shard, Floor::above(&context(2)))].into());
+    partitions.iter().map(shard).flat_map(encoded).collect()
+}
+
 fn backup_page() -> Vec<u8> {
     let row = |row: &'static str| BackupRow { space: 2, row: row.into(), value: "value".into() };
     BackupPage::default().with(&[row("a"), row("another")]).rows.to_vec()
 }
 
-/// Pages of dumps, reports of repair and of moves, and rows that somebody asks about.
+/// Pages of dumps, reports of repair and of moves, rows that somebody asks about, batches and floors.
 fn lists() -> Entries {
     let page = |rows: &[DumpedRow]| Dumped::of(rows, true).rows.to_vec();
     let report = |partitions: &[PartitionRepair]| RepairReport::of(partitions).partitions.to_vec();
@@ -370,6 +385,11 @@ fn lists() -> Entries {
         named("covered-cut", covered()[..22].to_vec()),
         named("covered-row-past-the-end", [&[0xff, 0xff][..], &[0; 40]].concat()),
         named("covered-of-zeros", vec![0; 180]),
+        named("batch-cut", batch(2)[..batch(2).len() - 1].to_vec()),
+        named("batch-in-a-batch", frame(Kind::Batch.number(), 0, &[0; 4], &batch(2)).repeat(2)),
+        named("floors-not-in-order", floors(&[2, 1])),
+        named("floors-one-shard-twice", floors(&[2, 2])),
+        named("floors-cut", floors(&[2, 3])[..25].to_vec()),
     ];
     for (index, huge) in HUGE.iter().enumerate() {
         let row = part(&[huge, &[0; 40][..]].concat());
@@ -379,13 +399,14 @@ fn lists() -> Entries {
             part(&[&[0, 0, 1][..], huge, &[0; 40]].concat()),
         ));
         all.push(named(&format!("report-of-huge-{index}"), part(&huge.repeat(6))));
+        all.push(named(&format!("floors-of-huge-{index}"), part(&[&[1, 3][..], huge].concat())));
         all.push(named(&format!("moves-of-huge-{index}"), part(&huge.repeat(8))));
     }
     all
 }
 
 /// Lists as long as a frame may carry, of the smallest rows, and who takes them.
-pub fn longest_lists() -> [(&'static str, Bytes, &'static str); 7] {
+pub fn longest_lists() -> [(&'static str, Bytes, &'static str); 9] {
     let zeros = |rows: usize| Bytes::from(vec![0; 4 * rows]); // parts without a field
     let every = (0..=u16::MAX).map(partition).collect::<Vec<_>>();
     let again = [&RepairReport::of(&every).partitions[..], &[0; 4]].concat();
@@ -405,6 +426,8 @@ pub fn longest_lists() -> [(&'static str, Bytes, &'static str); 7] {
             moves(&(0..=u16::MAX).map(moving).collect::<Vec<_>>()).into(),
             "report moves",
         ),
+        ("a full batch", batch(BATCH_MAX).into(), "batch"),
+        ("a batch with one too many", batch(BATCH_MAX + 1).into(), "-"),
         ("rows of nothing", vec![0; COMPARE_TAIL_BYTES_MAX / 18 * 18].into(), "covered"),
     ]
 }

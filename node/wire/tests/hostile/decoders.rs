@@ -3,9 +3,10 @@
 use atoll_antientropy::{Context, ContextToken, DotNote, Operation, Reading, Secret, State};
 use atoll_ring::{MEMBERS_MAX, View};
 use atoll_wire::{
-    BackupPage, Covered, Dumped, Frame, MovesReport, RepairReport,
+    BackupPage, Batch, Covered, Dumped, Frame, MovesReport, RepairReport,
+    collection::{decode_floors, encode_floors},
     frame::{Head, encode_reply, encode_request, peek_length},
-    limits::{DUMP_ROWS_MAX, HEADER_MEMORY_BYTES_MAX},
+    limits::{BATCH_MAX, DUMP_ROWS_MAX, HEADER_MEMORY_BYTES_MAX},
 };
 use bytes::Bytes;
 use peak_alloc::PeakAlloc;
@@ -74,6 +75,31 @@ const DECODERS: &[Decoder] = &[
             let second = Frame::parse(&written.concat().into()).expect("our own");
             assert_eq!(second.reply(), Ok((epoch, reply)));
             true
+        },
+    },
+    Decoder {
+        name: "batch",
+        read: |bytes| drop(Batch { requests: bytes.clone() }.read()),
+        memory_max: |_| 3 * size_of::<Frame>() * BATCH_MAX, // the frames are slices
+        again: |bytes| match (Batch { requests: bytes.clone() }).read() {
+            Some(frames) => {
+                assert_eq!(frames.iter().map(Frame::length).sum::<usize>(), bytes.len());
+                frames.iter().for_each(|frame| drop((frame.request(), frame.reply())));
+                frames.len() > 1 // one alone has the verdicts above
+            }
+            None => false,
+        },
+    },
+    Decoder {
+        name: "floors",
+        read: |bytes| drop(decode_floors(bytes)),
+        memory_max: state_memory_max,
+        again: |bytes| match decode_floors(bytes) {
+            Some(floors) => {
+                assert_eq!(decode_floors(&encode_floors(&floors)), Some(floors));
+                !bytes.is_empty()
+            }
+            None => false,
         },
     },
     Decoder {
