@@ -318,7 +318,8 @@ async fn keep(
 /// The write that brings a row back; none for a row that is not from a backup.
 fn write_of(BackupRow { space, row, value }: BackupRow) -> Option<Write> {
     let space = *Space::ALL.get(usize::from(space))?;
-    let fits = space != Space::Meta || rows::is_of_any_life(&row);
+    let is_of_earlier_version = row.starts_with(rows::DAMAGED); // it goes at the first start
+    let fits = space != Space::Meta || rows::is_of_any_life(&row) || is_of_earlier_version;
     fits.then_some(Write { space, row, value: Some(value) })
 }
 
@@ -352,4 +353,18 @@ pub fn holds_data(data: &Path) -> bool {
 fn read_view(path: &Path) -> Result<View, String> {
     let text = small_file::read_text(path, VIEW_BYTES_MAX).map_err(|error| error.to_string())?;
     serde_json::from_str(&text).map_err(small_file::in_short)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backups_of_earlier_versions_may_hold_damaged_copies() {
+        let comes_back = |row: &'static [u8]| {
+            let (space, row) = (Space::Meta as u8, Bytes::from_static(row));
+            write_of(BackupRow { space, row, value: Bytes::new() }).is_some()
+        };
+        assert!(comes_back(b"damaged/k") && !comes_back(rows::LEASE));
+    }
 }

@@ -191,7 +191,7 @@ pub const PASSED: &[u8] = b"passed/";
 pub const PEER: &[u8] = b"peer/";
 /// What the names of all rows about doubt begin with.
 pub const DOUBT: &[u8] = b"doubt/";
-/// What the names of all rows begin with in which earlier versions kept damaged hints and strays.
+/// What the names of all rows begin with in which earlier versions kept what was damaged and in no quarantine.
 pub const DAMAGED: &[u8] = b"damaged/";
 /// What the names of all rows about owners that were not heard begin with.
 pub const UNHEARD: &[u8] = b"unheard/";
