@@ -2,7 +2,7 @@
 //!
 //! Nothing is merged here: of two records the one with the greater stamp stands, and equal stamps are the
 //! same record. That makes it a state like all others, so copying, comparing and repairing need not
-//! know more. How owners come to agree is told in `node/strong`, and what they must not take over
+//! know more. How owners come to agree is told in `node/paxos`, and what they must not take over
 //! while they do, too.
 
 use bytes::Bytes;

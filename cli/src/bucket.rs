@@ -9,7 +9,7 @@ use atoll_client::{
     BucketChanged, BucketId, Client, Level, NodeId, Options, Repair,
     bucket::{Alteration, Creation, Definition, Entry, Kind, Properties, Property, Unresolved},
 };
-use atoll_documents::buckets::{self, Document, document, short};
+use atoll_output::buckets::{self, Document, document, short};
 use atoll_wire::{Grant, Granted};
 use clap::{Args, Subcommand, builder::PossibleValuesParser, builder::TypedValueParser};
 

@@ -1,7 +1,7 @@
 //! `atoll cluster`: a cluster on several machines, its credentials and its members.
 //!
 //! The credentials lie in a folder that is made once; then it gives out and renews certificates, and talks to no node: what is
-//! made is copied to its host by whoever runs the cluster ([`atoll_credentials::cluster`] says what the folder holds). The
+//! made is copied to its host by whoever runs the cluster ([`atoll_pki::cluster`] says what the folder holds). The
 //! members change while the cluster runs: [`token`] and [`join`] let nodes in, the wishes in [`crate::change::change_request`] move
 //! data and let nodes go, [`status`] shows who is a member, [`recover`] is for the day on which most voters are lost. [`backup`] and [`restore`] are for the
 //! day on which a disk is, or all of them.
@@ -13,7 +13,7 @@ use std::{
 };
 
 use atoll_client::NodeId;
-use atoll_credentials::{
+use atoll_pki::{
     Cluster, ClusterError, Plan, Renewed, Valid,
     cluster::{CLIENT, OPERATOR},
     credentials::PROFILE,

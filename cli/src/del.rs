@@ -1,7 +1,7 @@
 //! `atoll del`: delete exactly what was seen.
 
 use atoll_client::{ContextToken, Operation};
-use atoll_documents::choices::parse_context;
+use atoll_output::choices::parse_context;
 use clap::Args as ClapArgs;
 
 use crate::{

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use atoll_client::{Explanation, Health, Measured, NodeId, Options, Replica};
-use atoll_documents::explain::{document, for_a_strong_key, ms, role, sentences};
+use atoll_output::explain::{document, for_a_strong_key, ms, role, sentences};
 use atoll_ring::Quorum;
 use clap::Args as ClapArgs;
 

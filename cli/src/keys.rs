@@ -1,6 +1,6 @@
 //! `atoll keys`: which keys of a bucket have a value, a page at a time.
 
-use atoll_documents::key::{self, page_text, parse_page};
+use atoll_output::key::{self, page_text, parse_page};
 use atoll_wire::bucket::DEFAULT_BUCKET;
 use bytes::Bytes;
 use clap::Args as ClapArgs;

@@ -11,7 +11,7 @@
 //! `atoll get` reads every kind; `atoll del` deletes every kind but `max`.
 
 use atoll_client::{ContextToken, Kind, Operation, WriteReply};
-use atoll_documents::choices::parse_context;
+use atoll_output::choices::parse_context;
 use clap::{Args, Subcommand};
 
 use crate::{

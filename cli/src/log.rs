@@ -3,7 +3,7 @@
 use std::io::Read as _;
 
 use atoll_client::{Client, Entry, Log, Options, RequestError};
-use atoll_documents::reading::in_json;
+use atoll_output::reading::in_json;
 use atoll_wire::limits::VALUE_BYTES_MAX;
 use clap::{Args, Subcommand};
 

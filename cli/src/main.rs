@@ -4,7 +4,7 @@
 //! share is in [`request`] (which cluster, with which choices), [`receipt`] (who answered), [`failure`] (what one has left
 //! behind, and what to do), [`steps`] (what a traced request did), [`output`] (table, JSON, plain), [`stdio`] (what becomes
 //! of it on its way) and [`exit`] (what the numbers mean). What `-o json` prints is made by the
-//! crate `atoll-documents`, which the HTTP door uses, too.
+//! crate `atoll-output`, which the HTTP door uses, too.
 
 use std::process::ExitCode;
 
@@ -52,7 +52,7 @@ mod tune;
 mod tx;
 mod watch;
 
-use atoll_documents::{ending, name};
+use atoll_output::{ending, name};
 use exit::{Exit, Failed, Result};
 use output::Format;
 

@@ -3,7 +3,7 @@
 use std::{collections::HashSet, ffi::OsString, io::BufRead as _};
 
 use atoll_client::{KeyChange, Operation, ReadReply, Receipt, RequestError, WriteReply};
-use atoll_documents::{choices::context_text, reading::document as found};
+use atoll_output::{choices::context_text, reading::document as found};
 use bytes::Bytes;
 use clap::Args as ClapArgs;
 use serde::Serialize;

@@ -1,7 +1,7 @@
 //! Conditions on a change: what must be so of a strong key for it to be made.
 
 use atoll_client::{Condition, Options};
-use atoll_documents::choices::parse_token;
+use atoll_output::choices::parse_token;
 use clap::Args;
 
 /// Under which lock something is done.

@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use crate::stdio::visible;
 
-pub use atoll_documents::{object, unless_empty};
+pub use atoll_output::{object, unless_empty};
 
 /// How to print.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -69,7 +69,7 @@ pub fn json(document: &impl Serialize) {
 
 /// The same as text.
 pub fn json_text(document: &impl Serialize) -> String {
-    atoll_documents::pretty(document) + "\n"
+    atoll_output::pretty(document) + "\n"
 }
 
 /// What stands in a cell, and in which colour a terminal shows it.
@@ -103,7 +103,7 @@ const CELL_BYTES_MAX: usize = 16 << 10;
 
 /// One JSON document on a line of its own: for what comes bit by bit.
 pub fn json_line(document: &impl Serialize) {
-    println!("{}", atoll_documents::compact(document));
+    println!("{}", atoll_output::compact(document));
 }
 
 /// Rows as a table with these headings, or as plain lines.

@@ -3,7 +3,7 @@
 use std::io::Read as _;
 
 use atoll_client::{After, ContextToken, Operation, Options, Reading, Seen, Ttl, WriteReply};
-use atoll_documents::{
+use atoll_output::{
     choices::{context_text, parse_context, parse_ttl},
     key,
 };

@@ -1,7 +1,7 @@
 //! What a read has found, as people and programs see it: one way for each kind of value.
 
 use atoll_client::{Kind, NodeId, ReadReply, Reading, Sibling};
-use atoll_documents::{key, reading::moment};
+use atoll_output::{key, reading::moment};
 use data_encoding::{BASE64, DecodeError};
 
 use crate::{

@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 
 use atoll_client::{FieldChange, NodeId, Operation, Promise, Receipt, View};
-use atoll_documents::receipt::{answered, ballot};
+use atoll_output::receipt::{answered, ballot};
 
 use crate::{output::Format, steps};
 
 pub use crate::failure::failure;
-pub use atoll_documents::receipt::{of_read, of_write};
+pub use atoll_output::receipt::{of_read, of_write};
 
 /// How an answer is told.
 #[derive(Clone, Default)]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use atoll_client::{Client, ErrorCode, NodeId, Options, Remains, RequestError, RowKind};
-use atoll_documents::status::collection_waits;
+use atoll_output::status::collection_waits;
 use bytes::Bytes;
 use clap::Args;
 use futures_util::future::join_all;

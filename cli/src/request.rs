@@ -9,7 +9,7 @@ use std::{
 use atoll_client::{
     Client, ConnectError, Level, NodeId, Obstacle, Options, Profile, QuorumRequest,
 };
-use atoll_documents::choices::parse_operation;
+use atoll_output::choices::parse_operation;
 use atoll_ring::Quorum;
 use clap::Args;
 

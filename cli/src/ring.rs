@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use atoll_client::Client;
-use atoll_documents::ring;
+use atoll_output::ring;
 use atoll_ring::{Member, NodeId, Partition, Token, View};
 use clap::Subcommand;
 

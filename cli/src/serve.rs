@@ -8,7 +8,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use atoll_door::tokens::{self, Grant, TokenFile, Tokens, TokensError};
+use atoll_gateway::tokens::{self, Grant, TokenFile, Tokens, TokensError};
 use atoll_transport::Https;
 use atoll_wire::{BucketPattern, Right};
 use clap::{
@@ -61,7 +61,7 @@ pub struct Args {
     redis: Option<SocketAddr>,
 
     /// The buckets that are Redis databases 0, 1 and so on, with commas between; `redis` is created if it is missing
-    #[arg(long, value_name = "BUCKETS", value_delimiter = ',', requires = "redis", default_value = atoll_resp::DEFAULT_DATABASE)]
+    #[arg(long, value_name = "BUCKETS", value_delimiter = ',', requires = "redis", default_value = atoll_gateway::redis::DEFAULT_DATABASE)]
     databases: Vec<String>,
 
     /// Speak TLS 1.3 with this certificate (PEM, the chain behind it); files that change are read again
@@ -171,15 +171,25 @@ async fn serve(args: Args, cluster: Option<&str>, format: Format) -> Result<()> 
 
     let mut doors = Vec::new();
     if let Some(listener) = http {
-        let door =
-            atoll_http::Door::new(client.clone(), profile, tokens.clone(), args.host, tls.clone());
-        doors
-            .push(atoll_http::serve(door.map_err(unusable)?, listener, stop.clone()).boxed_local());
+        let door = atoll_gateway::http::Door::new(
+            client.clone(),
+            profile,
+            tokens.clone(),
+            args.host,
+            tls.clone(),
+        );
+        doors.push(
+            atoll_gateway::http::serve(door.map_err(unusable)?, listener, stop.clone())
+                .boxed_local(),
+        );
     }
     if let Some(listener) = redis {
         let tokens = Tokens::of(tokens.clone()).map_err(unusable)?;
-        let door = atoll_resp::Door::new(client.clone(), tokens, args.databases).await;
-        doors.push(atoll_resp::serve(door.map_err(unanswered)?, listener, tls, stop).boxed_local());
+        let door = atoll_gateway::redis::Door::new(client.clone(), tokens, args.databases).await;
+        doors.push(
+            atoll_gateway::redis::serve(door.map_err(unanswered)?, listener, tls, stop)
+                .boxed_local(),
+        );
     }
     let urls: Vec<String> = url.iter().chain(&redis_url).cloned().collect();
     let document =
@@ -229,7 +239,7 @@ fn token(command: TokenCommand, cluster: Option<&str>, format: Format) -> Result
     match command {
         TokenCommand::Create { name, may, buckets, lasts, choices, at } => {
             let choices = choices.unwrap_or_default();
-            atoll_resp::parse_choices(&choices)
+            atoll_gateway::redis::parse_choices(&choices)
                 .map_err(|why| Failed::refused(format!("--use: {why}")))?;
             let file = token_file(at.tokens, cluster)?;
             let names = buckets.split(',').map(str::trim).filter(|name| !name.is_empty());

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use atoll_documents::status::{Asked, ClusterStatus};
+use atoll_output::status::{Asked, ClusterStatus};
 use atoll_ring::Member;
 
 use crate::{

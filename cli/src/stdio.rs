@@ -18,7 +18,7 @@ use std::{
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-pub use atoll_documents::steers;
+pub use atoll_output::steers;
 
 use crate::exit::{Exit, Failed, Result};
 

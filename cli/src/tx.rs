@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use atoll_client::{Agreement, Options, Transaction};
-use atoll_documents::{choices::parse_token, key};
+use atoll_output::{choices::parse_token, key};
 use clap::{Args as ClapArgs, Parser, Subcommand};
 
 use crate::{

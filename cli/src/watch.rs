@@ -3,7 +3,7 @@
 use std::process::Stdio;
 
 use atoll_client::{Options, ReadReply, Reading, Watch};
-use atoll_documents::key;
+use atoll_output::key;
 use clap::Args as ClapArgs;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::{io::AsyncWriteExt as _, process::Command};

@@ -19,8 +19,8 @@ pub(crate) mod leases;
 use std::sync::Arc;
 
 use atoll_antientropy::{Actor, CausalPart, Digest, Dot, Floor, Kind, Replica, State};
+use atoll_paxos::Ballot;
 use atoll_ring::{Epoch, NodeId, Partition, Token};
-use atoll_strong::Ballot;
 use atoll_transport::Answer;
 use atoll_wire::{
     Ack, BucketId, Deed, Doubt, Envelope, ErrorCode, Failure, Fetch, Fetched, Replicate,

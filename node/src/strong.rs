@@ -1,6 +1,6 @@
 //! Strong keys: one value, on which a majority of the owners agrees before anybody is told.
 //!
-//! What decides is pure and lies in [`atoll_strong`]; read its first page before this. Here it gets disks, messages and time. Most of that
+//! What decides is pure and lies in [`atoll_paxos`]; read its first page before this. Here it gets disks, messages and time. Most of that
 //! is there already: a record is a [state](State) like all others, of which the newer one stands, so that it is copied, compared
 //! and backed up like them. To `accept` is to take in a state, and to `prepare` is to fetch one and to be promised something.
 //!
@@ -14,7 +14,7 @@
 //!   steps.rs   how far keys have come, as far as this node has heard
 //! ```
 //!
-//! The four promises of whoever drives [`atoll_strong`] are kept in these places: an owner answers after the commit (`Replicate` and `Fetch`
+//! The four promises of whoever drives [`atoll_paxos`] are kept in these places: an owner answers after the commit (`Replicate` and `Fetch`
 //! ask for that); a node draws 64 bits at each start, which are in its ballots; the home looks at its own promise and makes the next record
 //! without an await in between ([`home`]); and *not applied* is said only as long as nothing was sent ([`mod@write`]).
 //!
@@ -23,8 +23,8 @@
 //! it has to have heard what the others have ([`crate::repair::doubt`]).
 
 use atoll_antientropy::{Agreed, Kind, State};
+use atoll_paxos::{Glance, Majority, Record, Stamp, Stamped};
 use atoll_ring::{NodeId, Owners, Partition, QuorumRequest};
-use atoll_strong::{Glance, Majority, Record, Stamp, Stamped};
 use atoll_wire::{BucketId, ErrorCode, Failure, Outcome, ReplicaReport};
 use bytes::Bytes;
 use tokio::time::Instant;

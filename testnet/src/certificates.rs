@@ -9,7 +9,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use atoll_credentials::credentials::{CA, CA_KEY, NODE_CERTIFICATE, NODE_KEY};
+use atoll_pki::credentials::{CA, CA_KEY, NODE_CERTIFICATE, NODE_KEY};
 use atoll_ring::NodeId;
 use atoll_transport::{Authority, AuthorityError, Identity, IdentityError, renewal::LOOK_EVERY};
 

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use atoll_credentials::{
+use atoll_pki::{
     FileError,
     credentials::{self, CA, CA_KEY, CLUSTER_SECRET, NodeCredentials, VIEW},
     files,
@@ -29,7 +29,7 @@ pub enum CredentialsError {
     Authority(#[from] AuthorityError),
     /// A node's or the user's.
     #[error(transparent)]
-    Paper(#[from] atoll_credentials::CredentialsError),
+    Paper(#[from] atoll_pki::CredentialsError),
     /// There is no such view.
     #[error(transparent)]
     View(#[from] ViewError),

@@ -18,7 +18,7 @@ use std::{
     time::Duration,
 };
 
-use atoll_door::tokens::{self, TokenFile, TokensError};
+use atoll_gateway::tokens::{self, TokenFile, TokensError};
 use atoll_wire::{BucketPattern, Right};
 use tokio::{net::TcpStream, process::Command};
 

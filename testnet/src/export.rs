@@ -25,7 +25,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use atoll_credentials::{Cluster, ClusterError, Plan, Valid};
+use atoll_pki::{Cluster, ClusterError, Plan, Valid};
 use atoll_ring::{Member, NodeId};
 
 use crate::{

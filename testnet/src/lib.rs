@@ -17,7 +17,7 @@
 //! [`faults`] breaks what nodes let be broken, by telling them. What is absent: nothing here reads or writes data of nodes
 //! behind their backs.
 
-use atoll_credentials::files;
+use atoll_pki::files;
 
 pub mod certificates;
 mod claim;
@@ -51,7 +51,7 @@ mod testnet;
 pub mod torture;
 mod up;
 
-pub use atoll_credentials::FileError;
+pub use atoll_pki::FileError;
 pub use claim::ClaimError;
 pub use credentials::CredentialsError;
 pub use door::{Door, DoorError};

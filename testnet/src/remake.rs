@@ -5,7 +5,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use atoll_credentials::credentials as single;
+use atoll_pki::credentials as single;
 use atoll_ring::{Member, NodeId, View};
 
 use crate::{

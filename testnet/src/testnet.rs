@@ -255,7 +255,7 @@ impl Testnet {
 /// Everything in the folder beside the nodes.
 const FILES: [&str; 13] = [
     crate::door::FOLDER,
-    atoll_door::tokens::FILE,
+    atoll_gateway::tokens::FILE,
     PROFILE,
     "ca.key",
     "user.key",

@@ -9,7 +9,7 @@ use std::{
 };
 
 use atoll_client::{Client, MovesReport, NodeId, View};
-use atoll_documents::ring::frozen;
+use atoll_output::ring::frozen;
 use atoll_ring::Wish;
 use tokio::time::{Instant, sleep};
 

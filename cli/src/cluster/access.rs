@@ -10,7 +10,7 @@ use std::{
 };
 
 use atoll_client::{Client, Options, Profile};
-use atoll_credentials::{Cluster, cluster::OPERATOR, credentials::PROFILE};
+use atoll_pki::{Cluster, cluster::OPERATOR, credentials::PROFILE};
 use atoll_transport::{Issued, issued::REGISTER};
 use atoll_wire::{
     Access, AccessChange, BucketPattern, Certificates, Grant, Granted, Principal, Right, Role,

@@ -10,8 +10,8 @@ use std::{
 };
 
 use atoll_client::NodeId;
-use atoll_credentials::{Cluster, Valid};
 use atoll_node::backup::set::BackupSet;
+use atoll_pki::{Cluster, Valid};
 use clap::{Args, ValueHint};
 
 use crate::{

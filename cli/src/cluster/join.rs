@@ -13,7 +13,7 @@ use std::{
 };
 
 use atoll_client::{Client, ConnectError, NodeId, Obstacle, ProposeError, View};
-use atoll_credentials::{JoinFile, JoinFileError};
+use atoll_pki::{JoinFile, JoinFileError};
 use atoll_ring::{Command, MemberState, Rejected, Wish};
 use clap::{Args, ValueHint};
 use tokio::time::{Instant, sleep};

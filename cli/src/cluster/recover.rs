@@ -12,8 +12,8 @@ use std::{
 };
 
 use atoll_client::{Client, MovesReport, NodeId};
-use atoll_documents::ring::{frozen, in_words};
 use atoll_node::{NodeConfig, Recovery, RecoveryError};
+use atoll_output::ring::{frozen, in_words};
 use clap::{Args, ValueHint};
 
 use crate::{

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use atoll_client::{ErrorCode, MovesReport, NodeId, NodeStatus, RequestError, View};
-use atoll_documents::ring::{frozen, in_words, left_over};
+use atoll_output::ring::{frozen, in_words, left_over};
 use atoll_ring::{Member, MemberState};
 use serde::Serialize;
 

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, net::SocketAddr, path::Path, sync::Arc};
 
 use atoll_client::{Client, Profile};
-use atoll_credentials::{Cluster, credentials};
+use atoll_pki::{Cluster, credentials};
 use atoll_ring::MemberState;
 
 use crate::{

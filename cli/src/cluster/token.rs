@@ -6,7 +6,7 @@ use std::{
 };
 
 use atoll_client::NodeId;
-use atoll_credentials::{Cluster, Valid, cluster::OPERATOR, credentials::PROFILE};
+use atoll_pki::{Cluster, Valid, cluster::OPERATOR, credentials::PROFILE};
 use atoll_ring::Command;
 use clap::{Args, ValueHint};
 

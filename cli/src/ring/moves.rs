@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use atoll_client::Client;
-use atoll_documents::moves::{Moves, Moving};
+use atoll_output::moves::{Moves, Moving};
 use atoll_ring::{Command, Rejected, Wish};
 use clap::Args;
 

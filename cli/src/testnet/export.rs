@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, path::PathBuf};
 
 use atoll_client::NodeId;
-use atoll_credentials::{ClusterError, Valid};
+use atoll_pki::{ClusterError, Valid};
 use atoll_testnet::{
     Home,
     export::{self, Address, ExportError, Exported, Network, PLACEHOLDERS},

@@ -22,8 +22,8 @@ use std::{
     time::Duration,
 };
 
+use atoll_paxos::Recovery;
 use atoll_ring::{MemberState, NodeId, Owners, Partition, View};
-use atoll_strong::Recovery;
 use atoll_wire::{Ack, limits::TIMEOUT_MS_MAX};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use tokio::{sync::Notify, time::Instant};

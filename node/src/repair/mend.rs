@@ -6,8 +6,8 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use atoll_antientropy::{Floor, Kind, Replica, State};
+use atoll_paxos::Ballot;
 use atoll_ring::Partition;
-use atoll_strong::Ballot;
 use atoll_wire::{
     Ack, BucketId, ErrorCode, Fetch, Replicate, Reply, Request, limits::VALUE_BYTES_MAX,
 };

@@ -15,8 +15,8 @@
 //! formats have it, was a tenth of what a read costs.
 
 use atoll_antientropy::{Digest, DotNote, State};
+use atoll_paxos::Ballot;
 use atoll_ring::{Epoch, NodeId};
-use atoll_strong::Ballot;
 use bytes::Bytes;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 

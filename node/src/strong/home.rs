@@ -13,11 +13,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use atoll_ring::{Epoch, NodeId};
-use atoll_strong::{
+use atoll_paxos::{
     Acceptor, Ballot, Home, Majority, Outcome as Came, Plan, Promises, Request as Wish,
     Unanswerable, Verdict,
 };
+use atoll_ring::{Epoch, NodeId};
 use atoll_transport::Boxed;
 use atoll_wire::{
     Agreement, BucketId, Deed, Doubt, Effect, ErrorCode, Failure, Fetch, Outcome, Receipt,

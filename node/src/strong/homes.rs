@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
 };
 
-use atoll_strong::{Ballot, Home, Memory, Request as Wish};
+use atoll_paxos::{Ballot, Home, Memory, Request as Wish};
 use atoll_wire::Failure;
 use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};

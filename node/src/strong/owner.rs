@@ -4,8 +4,8 @@
 //! its ballot.
 
 use atoll_antientropy::{CausalPart, State};
+use atoll_paxos::{Acceptor, Ballot, Stamped as _};
 use atoll_ring::NodeId;
-use atoll_strong::{Acceptor, Ballot, Stamped as _};
 use atoll_wire::{Ack, Doubt, ErrorCode, Failure};
 use bytes::Bytes;
 

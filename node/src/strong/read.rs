@@ -5,8 +5,8 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
+use atoll_paxos::{Reading, Stamped as _, Step};
 use atoll_ring::NodeId;
-use atoll_strong::{Reading, Stamped as _, Step};
 use atoll_transport::Boxed;
 use atoll_wire::{
     Ack, Agreement, Deed, ErrorCode, Failure, Fetch, Found, Get, Lane, Outcome, Replicate, Request,

@@ -11,8 +11,8 @@ use std::sync::{
 };
 
 use atoll_antientropy::{Actor, Context, ContextToken, Event, TokenError};
+use atoll_paxos::Ballot;
 use atoll_ring::Epoch;
-use atoll_strong::Ballot;
 use atoll_wire::{BucketId, ErrorCode, Failure};
 use bytes::Bytes;
 

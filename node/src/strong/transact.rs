@@ -1,6 +1,6 @@
 //! Several strong keys changed as one, and what to do about a key that a transaction holds.
 //!
-//! The steps and their rules are in [`atoll_strong`] (`transaction.rs`). Each of them is a change of one key, and goes to that key's home as any other
+//! The steps and their rules are in [`atoll_paxos`] (`transaction.rs`). Each of them is a change of one key, and goes to that key's home as any other
 //! one does ([`mod@write`]). The asked node coordinates until the anchor has decided; then the anchor's home tells the other keys.
 //!
 //! | who meets an intent | does |
@@ -11,8 +11,8 @@
 
 use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
 
+use atoll_paxos::{Condition, Intent, Phase, Request as Wish, Standing};
 use atoll_ring::QuorumRequest;
-use atoll_strong::{Condition, Intent, Phase, Request as Wish, Standing};
 use atoll_wire::{
     Effect, ErrorCode, Failure, ManyReply, Part, Reply, Stored, StrongWrite, Transact, Write,
     limits::{TRANSACTION_KEYS_MAX, TRANSACTION_NAMES_BYTES_MAX},
@@ -273,7 +273,7 @@ pub(super) fn committed(node: &Arc<Node>, place: &Place, wish: &Wish, others: &[
 /// Too many transactions were committed at a key of which others may not know: they are told, so that the key may forget them.
 pub(super) async fn tell_others(node: &Arc<Node>, place: &Place, due: Due) -> Result<(), Failure> {
     let record = owner::vote(node, &place.row)?.1.record().record()?;
-    let tell = |committed: &atoll_strong::Committed| {
+    let tell = |committed: &atoll_paxos::Committed| {
         let (id, others) = (committed.id, committed.others.clone());
         let transaction = Transaction { id, since: 0, due: Due { traced: Traced::No, ..due } };
         async move { transaction.tell(node, &place.row, &others).await }

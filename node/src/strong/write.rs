@@ -11,10 +11,10 @@
 use std::{sync::Arc, time::Duration};
 
 use atoll_antientropy::{Increment, Operation, Refused};
-use atoll_ring::NodeId;
-use atoll_strong::{
+use atoll_paxos::{
     Change, Condition, LockNumber, Outcome as Came, Phase, Request as Wish, Unanswerable,
 };
+use atoll_ring::NodeId;
 use atoll_wire::{
     Agreement, Deed, Effect, ErrorCode, Failure, Lane, Receipt, Reply, Request, Stored,
     StrongWrite, ViewQuery, Write,

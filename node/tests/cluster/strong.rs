@@ -4,8 +4,8 @@ use std::{collections::BTreeSet, time::Duration};
 
 use atoll_antientropy::{Increment, Kind, Operation, Reading};
 use atoll_node::storage::Space;
+use atoll_paxos::Condition;
 use atoll_ring::{Command, NodeId, QuorumRequest};
-use atoll_strong::Condition;
 use atoll_wire::{
     Effect, ErrorCode, Failure, Get, Promise, Repair, RepairRun, Reply, Request, Stored, Write,
 };

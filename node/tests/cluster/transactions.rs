@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use atoll_antientropy::{Increment, Operation};
+use atoll_paxos::{Condition, LockNumber};
 use atoll_ring::NodeId;
-use atoll_strong::{Condition, LockNumber};
 use atoll_wire::{
     Agreement, Effect, ErrorCode, Failure, Part, Reply, Request, Stored, StrongWrite, Transact,
     Write, limits::TRANSACTION_KEYS_MAX,

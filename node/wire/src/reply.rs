@@ -4,8 +4,8 @@
 //! [`Failure`]. Fields marked "tail" are the raw bytes behind the header.
 
 use atoll_antientropy::Floor;
+use atoll_paxos::Ballot;
 use atoll_ring::Epoch;
-use atoll_strong::Ballot;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 

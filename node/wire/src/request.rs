@@ -5,8 +5,8 @@
 
 use atoll_antientropy::Floor;
 use atoll_antientropy::Operation;
+use atoll_paxos::{Ballot, Condition};
 use atoll_ring::{Epoch, QuorumRequest};
-use atoll_strong::{Ballot, Condition};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use atoll_strong::Phase;
+use atoll_paxos::Phase;
 use serde::{Deserialize, Serialize};
 
 use crate::{Change, Kind, Request};

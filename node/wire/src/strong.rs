@@ -2,7 +2,7 @@
 //!
 //! These are messages of their own, and no new fields of older ones: a node that does not know a token would store the value without looking at it.
 
-use atoll_strong::{Condition, Phase};
+use atoll_paxos::{Condition, Phase};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 

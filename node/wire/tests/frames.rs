@@ -1,8 +1,8 @@
 //! Frames that are well formed come back as they were; frames that are not are refused, whoever wrote them.
 
 use atoll_antientropy::Kind as ValueKind;
+use atoll_paxos::{Ballot, Condition, Phase};
 use atoll_ring::{Epoch, Level, NodeId, Quorum, QuorumRequest};
-use atoll_strong::{Ballot, Condition, Phase};
 use atoll_wire::{
     Ack, Agreement, Backup, BackupPage, BackupRow, Batch, Batched, BucketChange, BucketChanged,
     BucketId, Buckets, BucketsQuery, Change, Collect, CollectStep, Collected, Commit, Compare,

@@ -14,8 +14,8 @@ use std::{collections::BTreeSet, fs, path::PathBuf, sync::Once};
 
 use atoll_antientropy::Digest;
 use atoll_antientropy::{Actor, Event, Floor};
+use atoll_paxos::{Ballot, Condition, Phase};
 use atoll_ring::{Epoch, Level, NodeId, Quorum, QuorumRequest};
-use atoll_strong::{Ballot, Condition, Phase};
 use atoll_wire::{
     Ack, Agreement, Ask, Backup, BackupPage, BackupRow, Batch, Batched, BucketChange,
     BucketChanged, BucketId, Buckets, BucketsQuery, Change, Collect, CollectStep, Collected,

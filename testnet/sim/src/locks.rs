@@ -7,7 +7,7 @@
 use std::{cell::RefCell, time::Duration};
 
 use atoll_check::history::strong::{If, Says, Wish};
-use atoll_strong::LockNumber;
+use atoll_paxos::LockNumber;
 use atoll_transport::rng::SeededRng;
 
 use crate::{strong::Client, world::World};

@@ -1,7 +1,7 @@
 //! What clients want of strong keys: to put on condition, to count, to see.
 
 use atoll_antientropy::{Increment, Operation};
-use atoll_strong::Condition;
+use atoll_paxos::Condition;
 use bytes::Bytes;
 
 use crate::history::{

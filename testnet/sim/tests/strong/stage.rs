@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use atoll_antientropy::{Kind, Operation, Reading};
 use atoll_node::{Node, storage::rows};
+use atoll_paxos::{Ballot, Condition};
 use atoll_ring::{ClusterId, Command, Entry, Epoch, NodeId, Partition, QuorumRequest, Wish};
-use atoll_strong::{Ballot, Condition};
 use atoll_transport::{Answer, Caller, Handler};
 use atoll_wire::{Envelope, Failure, Fetch, Get, Lane, Repair, Reply, Request, Role, Write};
 use bytes::Bytes;

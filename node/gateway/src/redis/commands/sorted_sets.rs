@@ -1,0 +1,177 @@
+//! Commands on sorted sets. They are stored by member and sorted for each command, which is cheap at a thousand members.
+
+use std::cmp::Ordering;
+
+use bytes::Bytes;
+
+use super::{collections::with_values, strings::index_range};
+use crate::redis::{
+    arguments::{float, integer, keyword, pairs},
+    error::{Error, Result},
+    keys::{Collection::SortedSet, Elements, Keys},
+    reply::Reply,
+};
+
+/// A member and its score as text.
+type Member<'a> = (&'a Bytes, &'a Bytes);
+
+/// What the bounds of a range are compared with.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum By {
+    Rank,
+    Score,
+    Name,
+}
+
+/// `ZADD key [NX | XX] [GT | LT] [CH] score member...`
+pub(super) fn zadd(keys: &mut Keys<'_>, args: &[Bytes]) -> Result<Reply> {
+    const OPTIONS: [&str; 6] = ["NX", "XX", "GT", "LT", "CH", "INCR"];
+    let words = args[1..].iter().map(|word| keyword(word));
+    let options = Vec::from_iter(words.take_while(|word| OPTIONS.contains(&word.as_str())));
+    let [nx, xx, gt, lt, ch, incr] = OPTIONS.map(|name| options.iter().any(|word| word == name));
+    let members = &args[1 + options.len()..];
+    if incr {
+        return Err(Error::refused("ZADD INCR is refused: use ZINCRBY in a strong bucket"));
+    }
+    if members.is_empty() || (nx && (xx || gt || lt)) || (gt && lt) {
+        return Err(Error::SYNTAX);
+    }
+    if let Some(option) = options.first() {
+        keys.need_order(&format!("ZADD {option}"))?;
+    }
+    let (slot, mut written, mut changed) = (keys.at_mut(&args[0]), Elements::new(), 0);
+    for (new, name) in pairs(members, "zadd")? {
+        let new = float(&new)?;
+        let old = written.get(&name).or(slot.elements(SortedSet)?.get(&name)).map(score);
+        if old.map_or(!xx, |old| !nx && (!gt || new > old) && (!lt || new < old)) {
+            changed += usize::from(old != Some(new));
+            written.insert(name, text(new));
+        }
+    }
+    let added = slot.insert(SortedSet, written)?;
+    Ok(Reply::from(if ch { changed } else { added }))
+}
+
+pub(super) fn zincrby(keys: &mut Keys<'_>, args: &[Bytes]) -> Result<Reply> {
+    let slot = keys.at_mut(&args[0]);
+    let sum = float(&args[1])? + slot.elements(SortedSet)?.get(&args[2]).map_or(0.0, score);
+    if sum.is_nan() {
+        return Err(Error::new("ERR resulting score is not a number (NaN)"));
+    }
+    slot.insert(SortedSet, [(args[2].clone(), text(sum))].into())?;
+    Ok(Reply::Double(text(sum)))
+}
+
+pub(super) fn zscore(keys: &mut Keys<'_>, args: &[Bytes]) -> Result<Reply> {
+    Ok(keys.at(&args[0]).elements(SortedSet)?.get(&args[1]).cloned().map(Reply::Double).into())
+}
+
+pub(super) fn zrank(keys: &Keys<'_>, args: &[Bytes], reverse: bool) -> Result<Reply> {
+    let members = sorted(keys.at(&args[0]).elements(SortedSet)?, reverse);
+    let rank = members.iter().position(|(name, _)| **name == args[1]);
+    let with_score =
+        |rank: usize| Reply::array([rank.into(), Reply::Double(members[rank].1.clone())]);
+    match &args[2..] {
+        [] => Ok(rank.into()),
+        [with] if keyword(with) == "WITHSCORE" => Ok(rank.map_or(Reply::NullArray, with_score)),
+        _ => Err(Error::SYNTAX),
+    }
+}
+
+impl By {
+    /// `key from to [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`
+    pub(super) fn range(
+        mut self,
+        keys: &Keys<'_>,
+        args: &[Bytes],
+        mut reverse: bool,
+    ) -> Result<Reply> {
+        let (mut with_scores, mut limit) = (false, None);
+        let mut words = args[3..].iter();
+        while let Some(option) = words.next() {
+            // a negative offset skips everything, a negative count takes everything
+            let mut number = || -> Result<usize> {
+                Ok(integer::<i64>(words.next().ok_or(Error::SYNTAX)?)?
+                    .try_into()
+                    .unwrap_or(usize::MAX))
+            };
+            match keyword(option).as_str() {
+                "BYSCORE" => self = By::Score,
+                "BYLEX" => self = By::Name,
+                "REV" => reverse = true,
+                "WITHSCORES" => with_scores = true,
+                "LIMIT" => limit = Some((number()?, number()?)),
+                _ => return Err(Error::SYNTAX),
+            }
+        }
+        if (self == By::Rank && limit.is_some()) || (self == By::Name && with_scores) {
+            return Err(Error::SYNTAX);
+        }
+        let (offset, count) = limit.unwrap_or((0, usize::MAX));
+        let members = self.select(keys, args, reverse)?.into_iter().skip(offset).take(count);
+        Ok(match with_scores {
+            true => Reply::Pairs(with_values(SortedSet, members)),
+            false => Reply::array(members.map(|(name, _)| name)),
+        })
+    }
+
+    pub(super) fn count(self, keys: &Keys<'_>, args: &[Bytes]) -> Result<Reply> {
+        Ok(self.select(keys, args, false)?.len().into())
+    }
+
+    pub(super) fn remove(self, keys: &mut Keys<'_>, args: &[Bytes]) -> Result<Reply> {
+        let members = self.select(keys, args, false)?;
+        let names: Vec<Bytes> = members.into_iter().map(|(name, _)| name.clone()).collect();
+        Ok(keys.at_mut(&args[0]).remove(SortedSet, &names)?.into())
+    }
+
+    /// The members that `key from to` names, in order.
+    fn select<'a>(
+        self,
+        keys: &'a Keys<'_>,
+        args: &[Bytes],
+        reverse: bool,
+    ) -> Result<Vec<Member<'a>>> {
+        let mut members = sorted(keys.at(&args[0]).elements(SortedSet)?, reverse);
+        if self == By::Rank {
+            return Ok(members[index_range(&args[1], &args[2], members.len())?].to_vec());
+        }
+        let onward = if reverse { Ordering::Less } else { Ordering::Greater };
+        for (bound, inward) in [(&args[1], onward), (&args[2], onward.reverse())] {
+            let is_inside =
+                |side: Ordering| side == inward || (side.is_eq() && !bound.starts_with(b"("));
+            match (self, &bound[..]) {
+                (By::Score, [b'(', number @ ..] | number) => {
+                    let number = float(number)? + 0.0; // -0 becomes 0
+                    members.retain(|member| is_inside(score(member.1).total_cmp(&number)));
+                }
+                (_, b"-") => members.retain(|_| inward.is_gt()),
+                (_, b"+") => members.retain(|_| inward.is_lt()),
+                (_, [b'(' | b'[', name @ ..]) => {
+                    members.retain(|member| is_inside(member.0[..].cmp(name)))
+                }
+                _ => return Err(Error::new("ERR min or max not valid string range item")),
+            }
+        }
+        Ok(members)
+    }
+}
+
+/// By score. The sort is stable, so equal scores stay in the order of their names.
+fn sorted(elements: &Elements, reverse: bool) -> Vec<Member<'_>> {
+    let mut scored: Vec<_> = elements.iter().map(|member| (score(member.1), member)).collect();
+    scored.sort_by(|(a, _), (b, _)| a.total_cmp(b));
+    if reverse {
+        scored.reverse();
+    }
+    scored.into_iter().map(|(_, member)| member).collect()
+}
+
+/// Another client of the bucket may have stored something that is no number. It counts as 0.
+fn score(text: &Bytes) -> f64 {
+    float(text).unwrap_or(0.0)
+}
+
+fn text(score: f64) -> Bytes {
+    (score + 0.0).to_string().into() // -0 becomes 0
+}

@@ -1,0 +1,86 @@
+//! Glob patterns as KEYS and SCAN take them: `*`, `?`, `[a-z]`, `[^abc]`, and `\` before a byte that stands for itself.
+//!
+//! Only the last `*` is ever tried again, so a match takes at most pattern × name steps, and no recursion.
+
+use crate::redis::error::{Error, Result};
+
+/// Longest pattern. With names of 1 KiB it bounds a match to a fraction of a millisecond.
+const PATTERN_BYTES_MAX: usize = 256;
+
+#[derive(Clone, Copy)]
+pub(crate) struct Glob<'a>(&'a [u8]);
+
+impl<'a> Glob<'a> {
+    pub(crate) const ALL: Glob<'static> = Glob(b"*");
+
+    pub(crate) fn new(pattern: &'a [u8]) -> Result<Self> {
+        if pattern.len() > PATTERN_BYTES_MAX {
+            return Err(Error::refused(format!("a pattern has at most {PATTERN_BYTES_MAX} bytes")));
+        }
+        Ok(Glob(pattern))
+    }
+
+    pub(crate) fn matches(self, mut name: &[u8]) -> bool {
+        let mut pattern = self.0;
+        // what follows the last star, and where in the name that is tried next
+        let mut retry = None;
+        while let [byte, name_rest @ ..] = name {
+            if let [b'*', rest @ ..] = pattern {
+                (retry, pattern) = (Some((pattern, name_rest)), rest);
+            } else if let Some(rest) = consume(pattern, *byte) {
+                (pattern, name) = (rest, name_rest);
+            } else if let Some(later) = retry {
+                (pattern, name) = later;
+            } else {
+                return false;
+            }
+        }
+        pattern.iter().all(|byte| *byte == b'*')
+    }
+}
+
+/// The rest of a pattern whose first item matches `byte`.
+fn consume(pattern: &[u8], byte: u8) -> Option<&[u8]> {
+    let (mut class, is_negated) = match pattern {
+        [] => return None,
+        [b'?', rest @ ..] => return Some(rest),
+        [b'[', b'^', class @ ..] => (class, true),
+        [b'[', class @ ..] => (class, false),
+        [b'\\', literal, rest @ ..] | [literal, rest @ ..] => {
+            return (*literal == byte).then_some(rest);
+        }
+    };
+    let mut is_member = false;
+    loop {
+        let (low, high, rest) = match class {
+            [b']', rest @ ..] | rest @ [] => return (is_member != is_negated).then_some(rest),
+            [b'\\', one, rest @ ..] => (one, one, rest),
+            [from, b'-', to, rest @ ..] => (from.min(to), from.max(to), rest),
+            [one, rest @ ..] => (one, one, rest),
+        };
+        is_member |= (*low..=*high).contains(&byte);
+        class = rest;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The examples of Redis's manual, and a pattern that takes a recursive matcher for ever.
+    #[test]
+    fn patterns_match_as_in_redis() {
+        let check = |pattern: &str, yes: &str, no: &str| {
+            let glob = Glob::new(pattern.as_bytes()).expect("short");
+            assert!(glob.matches(yes.as_bytes()) && !glob.matches(no.as_bytes()), "{pattern}");
+        };
+        check("h?llo", "hallo", "hllo");
+        check("h*llo*", "hlllo", "hell");
+        check("h[ae]llo", "hello", "hillo");
+        check("h[^e]llo", "hallo", "hello");
+        check("h[b-a]llo", "hbllo", "hcllo");
+        check(r"\*[a", "*a", "xa");
+        check(&"*a".repeat(100), &"a".repeat(100), &("a".repeat(999) + "b"));
+        assert!(Glob::new(&[b'a'; PATTERN_BYTES_MAX + 1]).is_err());
+    }
+}
