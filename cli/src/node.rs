@@ -104,7 +104,7 @@ async fn stop_signal() {
 
 /// What is logged unless `ATOLL_LOG` says otherwise. The library of the membership log tells of each vote, and complains of
 /// each message to a voter that is away, twice a second; what comes of it the node says itself, once.
-const QUIET: &str = "info,fjall=warn,lsm_tree=warn,openraft=error,openraft::replication=off";
+const QUIET: &str = "info,openraft=error,openraft::replication=off";
 
 #[cfg(test)]
 mod tests {

@@ -14,7 +14,6 @@ use bytes::Bytes;
 
 pub(crate) mod causal_cache;
 pub mod commit;
-mod conversion;
 pub mod directory;
 pub(crate) mod disk_space;
 pub mod engine;

@@ -22,7 +22,7 @@ use atoll_antientropy::{Actor, Context, Event, Secret, State};
 use atoll_node::{
     FixedMembers, HintLimits, Node, Parts, Past, SimulatedClock, SystemClock,
     storage::{
-        Space, Store, Write, commit::Disk, engine::EngineStore, memory::MemoryStore, meta,
+        Space, Store, Write, commit::Disk, engine::EngineStore, memory::MemoryStore,
         record::Record, rows, summary::Summary,
     },
 };
@@ -185,8 +185,7 @@ async fn bytes_until_it_is_known_what_differs() {
         };
         let stores = [Arc::new(MemoryStore::new()), Arc::new(MemoryStore::new())];
         for store in &stores {
-            let mut writes: Vec<Write> = (0..keys).flat_map(|number| written(number, 0)).collect();
-            writes.push(meta::write(Bytes::from_static(rows::SUMMARIES), b"1")); // every record has its digest
+            let writes: Vec<Write> = (0..keys).flat_map(|number| written(number, 0)).collect();
             store.apply(&writes).and_then(|()| store.sync()).expect("memory");
         }
         for ((d, trie), version) in TRIE.into_iter().filter(|(d, _)| *d * 20 <= keys).zip(1..) {
@@ -251,7 +250,6 @@ async fn time_until_nothing_differs() {
                 store.apply(&std::mem::take(&mut writes)).expect("a disk");
             }
         }
-        writes.push(meta::write(Bytes::from_static(rows::SUMMARIES), b"1")); // every record has its digest
         store.apply(&writes).and_then(|()| store.sync()).expect("a disk");
         let (disk, _writer) = Disk::on_thread(Arc::new(store), None).expect("new");
         let began = Instant::now();

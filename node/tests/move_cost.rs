@@ -21,7 +21,7 @@ use atoll_antientropy::{Actor, Context, Event, Secret, State};
 use atoll_node::{
     FixedMembers, HintLimits, Node, Parts, Past, SystemClock,
     storage::{
-        Space, Store as _, Write, commit::Disk, engine::EngineStore, meta, record::Record, rows,
+        Space, Store as _, Write, commit::Disk, engine::EngineStore, record::Record, rows,
         summary::Summary,
     },
 };
@@ -31,7 +31,6 @@ use atoll_ring::{
 };
 use atoll_transport::{Answer, Authority, Caller, Handler as _, Holder, Identity, Peers, Quic};
 use atoll_wire::{BucketId, Envelope, MoveReport, MovesQuery, Reply, Request, Role, Roles};
-use bytes::Bytes;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -103,7 +102,6 @@ fn fill(store: &EngineStore, view: &View, value_bytes: usize) -> u64 {
             queued = 0;
         }
     }
-    writes.push(meta::write(Bytes::from_static(rows::SUMMARIES), b"1")); // every record has its digest
     store.apply(&writes).and_then(|()| store.sync()).expect("a disk");
     keys
 }
@@ -231,12 +229,8 @@ fn time_until_everything_has_moved() {
         let mut keys = 0;
         let mut places = (1..=2).map(|id| {
             let store = EngineStore::open(&folder.join(format!("store{id}"))).expect("new");
-            match id {
-                1 => keys = fill(&store, &view, value_bytes),
-                _ => store
-                    .apply(&[meta::write(Bytes::from_static(rows::SUMMARIES), b"1")])
-                    .and_then(|()| store.sync())
-                    .expect("a disk"),
+            if id == 1 {
+                keys = fill(&store, &view, value_bytes);
             }
             let (disk, _writer) = Disk::on_thread(Arc::new(store), None).expect("new");
             Place { id, view: view.clone(), folder: folder.into(), disk }

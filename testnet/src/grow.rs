@@ -42,7 +42,7 @@ pub enum AddError {
     /// The ring does not take it.
     #[error("{0}")]
     Propose(#[from] ProposeError),
-    /// It was started by an earlier version, which threw the authority's key away.
+    /// The private key of the testnet's certificate authority is missing.
     #[error("this testnet was started without keeping the key that signs for new nodes")]
     NoAuthority,
     /// Enough.

@@ -12,7 +12,9 @@ use std::{
 };
 
 use atoll_client::{Client, MovesReport, NodeId};
-use atoll_node::{NodeConfig, Recovery, RecoveryError};
+use atoll_node::{
+    NodeConfig, Recovery, RecoveryError, RunError, storage::directory::DirectoryError,
+};
 use atoll_output::ring::{frozen, in_words};
 use clap::{Args, ValueHint};
 
@@ -132,6 +134,7 @@ async fn object(client: &Arc<Client>, from: NodeId) -> Result<()> {
 fn failed(from: NodeId, error: &RecoveryError) -> Failed {
     let failed = Failed::unchanged(error);
     match error {
+        RecoveryError::Open(RunError::Directory(DirectoryError::Format { .. })) => failed,
         RecoveryError::Open(_) => {
             failed.hint(format!("{from} must be stopped, and --config its own"))
         }

@@ -20,7 +20,7 @@ use atoll_node::{
         restore::{Extent, Restore, RestoreError, Restored, holds_data, set_aside},
         set::BackupSet,
     },
-    storage::directory::Directory,
+    storage::directory::{Directory, DirectoryError},
 };
 use atoll_testnet::{Condition, Home, Node, Testnet};
 use clap::{Args, ValueHint};
@@ -358,6 +358,7 @@ fn failed(node: NodeId, error: &RestoreError) -> Failed {
         RestoreError::File(_) | RestoreError::OtherFile { .. } | RestoreError::ForeignRow { .. } => {
             failed.hint("another copy of this backup, or an earlier one")
         }
+        RestoreError::Directory(DirectoryError::Format { .. }) => failed,
         RestoreError::Directory(_) => failed.hint(format!("stop {node}, then the same again")),
         RestoreError::View { .. }
         | RestoreError::Ring(_)

@@ -162,6 +162,7 @@ fn failed(error: &DamageError, node: NodeId, damaged: impl Iterator<Item = NodeI
         DamageError::InUse { .. } => {
             Failed::refused(what).hint("end the process that was started there by hand, then again")
         }
+        DamageError::Format(_) => Failed::refused(what),
         DamageError::Store(_) => Failed::new(Exit::Other, what)
             .hint(format!("it is damaged already: start {node} and read what it says")),
         DamageError::Io { .. } => Failed::new(Exit::Other, what),

@@ -1,6 +1,11 @@
 //! What a node refuses to start on: each with the path and the mend, and exit 2, or 10 if its disk is not to be trusted.
 
-use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
+use std::{
+    fs,
+    os::unix::fs::PermissionsExt as _,
+    path::{Path, PathBuf},
+    time::SystemTime,
+};
 
 use crate::{
     lost::journal,
@@ -44,6 +49,60 @@ fn unsafe_or_wrong_settings_are_refused() {
     fs::write(&identity, ours).expect("ours");
 
     testnet.ok(&["testnet", "start", "n1"]);
+}
+
+/// Lists the name, mode, modification time and content of `path` and everything below it.
+fn snapshot(path: &Path) -> Vec<(PathBuf, u32, SystemTime, Vec<u8>)> {
+    let metadata = fs::metadata(path).expect("readable");
+    let (mode, modified) = (metadata.permissions().mode(), metadata.modified().expect("supported"));
+    let mut all = vec![(path.to_owned(), mode, modified, fs::read(path).unwrap_or_default())];
+    for entry in fs::read_dir(path).into_iter().flatten() {
+        all.extend(snapshot(&entry.expect("readable").path()));
+    }
+    all.sort();
+    all
+}
+
+#[test]
+fn old_data_directory_is_refused_and_left_untouched() {
+    let testnet = Testnet::up_with_partitions(1, 24_010, 16);
+    let folder = tempfile::tempdir().expect("a directory");
+    let (backup, config) = (folder.path().join("backup"), testnet.node_config(1));
+    let (backup, config) = (backup.to_str().expect("UTF-8"), config.to_str().expect("UTF-8"));
+    testnet.ok(&["put", "key", "value"]);
+    testnet.ok(&["cluster", "backup", backup]);
+    testnet.ok(&["testnet", "stop", "n1"]);
+
+    // Opening the directory would create the lock file and remove the permissions of others.
+    let data = testnet.folder().join("n1/data");
+    fs::remove_file(data.join("lock")).expect("writable");
+    fs::set_permissions(&data, fs::Permissions::from_mode(0o755)).expect("writable");
+    let run = ["node", "run", "--config", config];
+    let restore = ["cluster", "restore", backup, "--config", config, "--whole-cluster"];
+    let set_aside = [&restore[..], &["--set-aside"]].concat();
+    let recover = ["cluster", "recover", "--from", "n1", "--config", config, "--yes"];
+    let assert_refused = |commands: &[&[&str]], found: &str| {
+        let before = snapshot(&data);
+        for command in commands {
+            let ran = testnet.run(command);
+            assert_eq!(ran.code, 2, "{ran:?}");
+            for words in [found, "supports only format 5", "move the directory away"] {
+                assert!(ran.stderr.contains(words), "no {words:?} in {ran:?}");
+            }
+            assert!(snapshot(&data) == before, "{command:?} modified the directory");
+        }
+    };
+
+    let identity = data.join("identity");
+    edit(&identity, "format = 5", "format = 4");
+    assert_refused(&[&run, &restore, &set_aside, &recover], "data format 4");
+    for format in 1..=3 {
+        fs::write(&identity, format!("format = {format}")).expect("writable");
+        assert_refused(&[&run], &format!("data format {format}"));
+    }
+    fs::remove_file(&identity).expect("writable");
+    fs::create_dir(data.join("store/keyspaces")).expect("writable");
+    assert_refused(&[&run, &restore, &set_aside], "a fjall store");
 }
 
 /// A journal without its tail opens without a word; our mark outside it tells. A single node has nobody to ask what is

@@ -160,6 +160,7 @@ impl<'a> Restore<'a> {
         config: &'a NodeConfig,
         extent: Extent,
     ) -> Result<Restore<'a>, RestoreError> {
+        Directory::check_format(&config.data)?;
         let (node, listen) = (config.node, config.listen);
         let path = config.view.clone();
         let configured =
@@ -318,19 +319,19 @@ async fn keep(
 /// The write that brings a row back; none for a row that is not from a backup.
 fn write_of(BackupRow { space, row, value }: BackupRow) -> Option<Write> {
     let space = *Space::ALL.get(usize::from(space))?;
-    let is_of_earlier_version = row.starts_with(rows::DAMAGED); // it goes at the first start
-    let fits = space != Space::Meta || rows::is_of_any_life(&row) || is_of_earlier_version;
+    let fits = space != Space::Meta || rows::is_of_any_life(&row);
     fits.then_some(Write { space, row, value: Some(value) })
 }
 
 /// Moves a data directory out of the way, if there is anything in it. Says where it is now.
 ///
 /// # Errors
-/// A node uses it, or it cannot be moved.
+/// A node uses it, it has an unsupported format, or it cannot be moved.
 pub fn set_aside(data: &Path) -> Result<Option<PathBuf>, RestoreError> {
     if fs::read_dir(data).map_or(true, |mut entries| entries.next().is_none()) {
         return Ok(None);
     }
+    Directory::check_format(data)?;
     let in_use = || DirectoryError::InUse { path: data.into() };
     let _lock = lock(data)?.ok_or_else(in_use)?;
     let name = |number: u32| {
@@ -353,18 +354,4 @@ pub fn holds_data(data: &Path) -> bool {
 fn read_view(path: &Path) -> Result<View, String> {
     let text = small_file::read_text(path, VIEW_BYTES_MAX).map_err(|error| error.to_string())?;
     serde_json::from_str(&text).map_err(small_file::in_short)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn backups_of_earlier_versions_may_hold_damaged_copies() {
-        let comes_back = |row: &'static [u8]| {
-            let (space, row) = (Space::Meta as u8, Bytes::from_static(row));
-            write_of(BackupRow { space, row, value: Bytes::new() }).is_some()
-        };
-        assert!(comes_back(b"damaged/k") && !comes_back(rows::LEASE));
-    }
 }

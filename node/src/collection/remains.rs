@@ -1,21 +1,18 @@
 //! What a node still holds of deleted data: every row of one key, or the counts of a bucket.
 
 use atoll_antientropy::Lifetime;
-use atoll_wire::{Ack, BucketId, Remains, RemainsQuery, Reply, RowKind};
+use atoll_wire::{BucketId, Remains, RemainsQuery, Reply, RowKind};
 use bytes::Bytes;
 
 use super::floors::KeyFloor;
 use crate::{
     node::{Local, failed},
     replica::{self, Own, buckets::of_row, stopping},
-    storage::{Space, StoreError, Write, commit::Disk, rows, summary::Summary},
+    storage::{Space, StoreError, rows, summary::Summary},
 };
 
 /// Rows looked at to count expired values. Nobody else runs meanwhile.
 const ROWS_MAX: usize = 20_000;
-
-/// Damaged rows read at once. Few, because each may be as large as a key.
-const PAGE: usize = 16;
 
 pub(crate) fn answer(node: &Local, bucket: BucketId, asked: &RemainsQuery) -> Reply {
     let remains = match asked.key.is_empty() {
@@ -63,18 +60,6 @@ fn of_key(node: &Local, row: &Bytes) -> Result<Remains, StoreError> {
     }
     add(RowKind::Damaged, disk.get(Space::Quarantine, row)?);
     Ok(Remains { rows: found, floor: KeyFloor::of(node, row).held, ..Remains::default() })
-}
-
-/// Removes the copies of damaged hints and strays that earlier versions kept for ever. They may hold deleted values.
-pub(crate) fn remove_damaged_copies(disk: &Disk) -> Result<(), StoreError> {
-    let mut after: Option<Bytes> = None;
-    loop {
-        let page = disk.scan(Space::Meta, rows::DAMAGED, after.as_deref(), PAGE)?;
-        let Some((last, _)) = page.last() else { return Ok(()) };
-        after = Some(last.clone());
-        let gone = page.into_iter().map(|(row, _)| Write { space: Space::Meta, row, value: None });
-        drop(disk.write(gone.collect(), Ack::Written));
-    }
 }
 
 fn kind_of(lifetime: Lifetime, now_ms: u64) -> RowKind {

@@ -145,10 +145,8 @@ fn write_of(node: NodeId, commit: Commit) -> Write {
 
 const COMMIT_BYTES: usize = 16;
 
-/// Rows of earlier versions have an incarnation of 4 bytes in front.
 fn decode(bytes: &Bytes) -> Option<Commit> {
-    let commit = bytes.get(bytes.len().checked_sub(COMMIT_BYTES)?..)?;
-    let (sequence, chain) = commit.split_first_chunk()?;
+    let (sequence, chain) = bytes.split_first_chunk()?;
     Some(Commit {
         sequence: u64::from_be_bytes(*sequence),
         chain: u64::from_be_bytes(chain.try_into().ok()?),
@@ -172,16 +170,13 @@ mod tests {
         assert!(!knows_more(Commit::default(), Commit::default()));
     }
 
-    /// Rows as this version and the one before wrote them.
     #[test]
-    fn rows_of_both_versions_are_read() {
+    fn peer_commit_row_round_trips() {
         let commit = Commit { sequence: 3, chain: 4 };
         let now =
             meta::open(&rows::peer(NodeId(1)), &write_of(NodeId(1), commit).value.expect("a row"));
         let now = now.expect("whole");
         assert_eq!(decode(&now), Some(commit));
-        let before = [&7u32.to_be_bytes()[..], &now].concat();
-        assert_eq!(decode(&before.into()), Some(commit));
         assert_eq!(decode(&Bytes::from_static(b"short")), None);
     }
 }

@@ -23,7 +23,7 @@ use super::{MENDS_MAX, Parts, Past};
 use crate::{
     audit::AuditLog,
     clock::Clock,
-    collection::{Collection, floors::Floors, remains},
+    collection::{Collection, floors::Floors},
     coordinate::{
         fair_share::FairShares, get::LargeReads, hedge::Hedge, load_shedding::LoadShedder,
         peer_latency::PeerLatencies, request_stats::RequestStats, session_quota::SessionQuotas,
@@ -42,7 +42,7 @@ use crate::{
         hybrid_clock::HybridClock,
         leases::{Leases, first_counter},
     },
-    storage::{StoreError, Write, commit::Disk, disk_space::DiskSpace, summary},
+    storage::{StoreError, Write, commit::Disk, disk_space::DiskSpace},
     strong::{homes::Homes, steps::Steps, watch::Watches},
     testing::{
         faults::StandingFaults,
@@ -134,8 +134,6 @@ impl Local {
             (past @ (Past::None | Past::Whole), None) => past.clone(),
         };
         let (began, past) = startup::begin(disk, view, *start_id, past).await?;
-        summary::complete(disk).await?;
-        remains::remove_damaged_copies(disk)?;
         let buckets = Arc::new(Buckets::open(disk.clone(), view.bucket_n())?);
         let repair =
             Repair::open(disk.clone(), buckets.clone(), &parts.secret, view, *id, clock.now())?;

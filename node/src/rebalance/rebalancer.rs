@@ -237,7 +237,7 @@ async fn ask(node: &Arc<Node>, member: NodeId) -> Option<MovesReport> {
         Ok(Ok((epoch, reply))) => {
             node.heard_epoch(member, epoch);
             let Reply::Moves(report) = reply else { return None };
-            (epoch >= newest).then_some(report) // earlier versions do not refuse
+            (epoch >= newest).then_some(report)
         }
         Ok(Err(_)) | Err(_) => None,
     }

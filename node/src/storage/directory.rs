@@ -45,9 +45,8 @@ pub(crate) fn lock(data: &Path) -> io::Result<Option<File>> {
     Ok(None)
 }
 
-/// What this version writes; it reads those before, too. 2: records have a quick checksum. 3: the store is our own engine's.
-/// 4: floors stand for tombstones, and a program that ignored them could bring deleted values back.
-pub const FORMAT: u32 = 4;
+/// The only data directory format that this version reads and writes.
+pub const FORMAT: u32 = 5;
 
 /// An opened data directory. Dropping it lets go of the lock.
 pub struct Directory {
@@ -148,7 +147,9 @@ pub enum DirectoryError {
     },
     /// Written by another version.
     #[error(
-        "{path} has data format {found}, this program reads {FORMAT}; start it with the program that wrote it"
+        "{path} has data format {found}, but this version of Atoll supports only format {FORMAT}; \
+         no data was changed. Use the version that wrote the directory, or move the directory \
+         away and start with an empty one"
     )]
     Format {
         /// The path.
@@ -188,6 +189,25 @@ fn make_private(path: &Path) -> io::Result<()> {
 }
 
 impl Directory {
+    /// Checks, without modifying anything, that `path` does not hold data of another format.
+    /// Must be called before the directory is locked, because locking creates a file.
+    ///
+    /// A missing or unreadable identity file passes: that is damage, which a restore may repair.
+    ///
+    /// # Errors
+    /// [`DirectoryError::Format`].
+    pub fn check_format(path: &Path) -> Result<(), DirectoryError> {
+        let identity = small_file::read_text(&path.join("identity"), SETTINGS_BYTES_MAX).ok();
+        let identity = identity.and_then(|text| text.parse::<toml::Table>().ok());
+        let is_fjall = ["store/version", "store/keyspaces"].iter().any(|it| path.join(it).exists());
+        let found = match identity.and_then(|table| table.get("format")?.as_integer()) {
+            Some(format) if format != i64::from(FORMAT) => format.to_string(),
+            _ if is_fjall => "2 or older (a fjall store)".to_owned(),
+            _ => return Ok(()),
+        };
+        Err(DirectoryError::Format { path: path.into(), found })
+    }
+
     /// Opens a data directory, locks it, and makes sure it is this node's.
     ///
     /// # Errors
@@ -198,6 +218,7 @@ impl Directory {
         node: NodeId,
         first_start: bool,
     ) -> Result<Self, DirectoryError> {
+        Directory::check_format(path)?;
         let io = |source| DirectoryError::Io { path: path.into(), source };
         let empty = match fs::read_dir(path) {
             Ok(mut entries) => entries.next().is_none(),
@@ -215,11 +236,6 @@ impl Directory {
         let before = if known {
             let text = small_file::read_text(&identity, SETTINGS_BYTES_MAX).map_err(io)?;
             let found = check(path, &text, &ours)?;
-            if found.format < FORMAT {
-                // before anything is written that an earlier program would take for damage
-                write_durably(&identity, &OnDisk { format: FORMAT, ..found.clone() })
-                    .map_err(io)?;
-            }
             match is_empty(&path.join("store")) {
                 _ if !found.place.is(&ours.place) => Before::Elsewhere(found.place),
                 true => Before::NoStore,
@@ -400,7 +416,7 @@ fn check(path: &Path, text: &str, ours: &OnDisk) -> Result<OnDisk, DirectoryErro
     let malformed = |found: String| DirectoryError::Format { path: path.into(), found };
     let table: toml::Table = text.parse().map_err(|_| malformed("unreadable".into()))?;
     match table.get("format").and_then(toml::Value::as_integer) {
-        Some(found) if (1..=i64::from(FORMAT)).contains(&found) => {}
+        Some(found) if found == i64::from(FORMAT) => {}
         Some(found) => return Err(malformed(found.to_string())),
         None => return Err(malformed("unreadable".into())),
     }
@@ -576,18 +592,6 @@ mod tests {
         open(temporary.path(), 1, false).expect("free again");
     }
 
-    /// A program of before took all records that were written since for damaged, on every node. Now it refuses the directory.
-    #[test]
-    fn a_directory_of_an_earlier_format_is_taken_over() {
-        let temporary = tempfile::tempdir().expect("a directory");
-        let identity = temporary.path().join("identity");
-        drop(open(temporary.path(), 1, true).expect("first"));
-        let text = fs::read_to_string(&identity).expect("there");
-        fs::write(&identity, text.replace("format = 4", "format = 1")).expect("write");
-        drop(open(temporary.path(), 1, false).expect("it can be read"));
-        assert_eq!(fs::read_to_string(&identity).expect("there"), text);
-    }
-
     #[test]
     fn another_format_node_or_content_is_refused() {
         let temporary = tempfile::tempdir().expect("a directory");
@@ -595,9 +599,9 @@ mod tests {
         drop(open(path, 1, true).expect("first"));
         assert!(matches!(open(path, 2, false), Err(DirectoryError::OtherNode { .. })));
         let text = fs::read_to_string(path.join("identity")).expect("there");
-        fs::write(path.join("identity"), text.replace("format = 4", "format = 5")).expect("write");
-        let Err(error) = open(path, 1, false) else { panic!("format 4 was accepted") };
-        assert!(error.to_string().contains("data format 5"), "{error}");
+        fs::write(path.join("identity"), text.replace("format = 5", "format = 6")).expect("write");
+        let Err(error) = open(path, 1, false) else { panic!("format 6 was accepted") };
+        assert!(error.to_string().contains("data format 6"), "{error}");
 
         let foreign = tempfile::tempdir().expect("a directory");
         fs::write(foreign.path().join("thesis.txt"), "mine").expect("write");

@@ -17,7 +17,7 @@ use atoll_engine::{Change, Directory, Engine, EngineError, Settings};
 use atoll_ring::NodeId;
 use bytes::Bytes;
 
-use super::{Room, Rows, Snapshot, Space, Store, StoreError, Write, conversion};
+use super::{Room, Rows, Snapshot, Space, Store, StoreError, Write};
 
 /// The store of a node.
 pub struct EngineStore {
@@ -40,21 +40,17 @@ impl EngineStore {
         Self::open_for(NodeId(0), path)
     }
 
-    /// Opens the store of a node, or creates it. One that an earlier version wrote is converted first.
+    /// Opens the store of a node, or creates it.
     ///
     /// # Errors
     /// A file is damaged or missing. What is missing at the end of the log is no reason: see [`Store::lost`].
     pub fn open_for(node: NodeId, path: &Path) -> Result<Self, StoreError> {
-        conversion::convert(path)?;
         let memtable_bytes = of_node(node, MEMTABLE_BYTES);
-        let engine = open(path, Settings { memtable_bytes, ..Settings::default() })?;
+        let folder = Directory::at(path).map_err(|error| StoreError(error.to_string()))?;
+        let settings = Settings { memtable_bytes, ..Settings::default() };
+        let engine = Engine::open(folder, settings).map_err(failed)?;
         Ok(EngineStore { engine, path: path.into() })
     }
-}
-
-pub(super) fn open(path: &Path, settings: Settings) -> Result<Engine, StoreError> {
-    let folder = Directory::at(path).map_err(|error| StoreError(error.to_string()))?;
-    Engine::open(folder, settings).map_err(failed)
 }
 
 impl Store for EngineStore {

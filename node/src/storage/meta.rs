@@ -15,7 +15,7 @@
 use atoll_wire::Commit;
 use bytes::{BufMut as _, Bytes, BytesMut};
 
-use super::{Space, StoreError, Write, record::checksum};
+use super::{Space, StoreError, Write};
 
 const CHECKSUM_BYTES: usize = 16;
 
@@ -23,7 +23,7 @@ const CHECKSUM_BYTES: usize = 16;
 pub fn write(row: Bytes, value: &[u8]) -> Write {
     let mut sealed = BytesMut::with_capacity(value.len() + CHECKSUM_BYTES);
     sealed.put_slice(value);
-    sealed.put_slice(&checksum(&row, &[value]));
+    sealed.put_slice(&checksum(&row, value));
     Write { space: Space::Meta, row, value: Some(sealed.freeze()) }
 }
 
@@ -41,7 +41,7 @@ pub fn open(row: &[u8], sealed: &Bytes) -> Result<Bytes, StoreError> {
     };
     let value_bytes = sealed.len().checked_sub(CHECKSUM_BYTES).ok_or_else(damaged)?;
     let value = sealed.slice(..value_bytes);
-    if sealed[value_bytes..] == checksum(row, &[&value]) { Ok(value) } else { Err(damaged()) }
+    if sealed[value_bytes..] == checksum(row, &value) { Ok(value) } else { Err(damaged()) }
 }
 
 /// The write of a row that holds a number.
@@ -80,6 +80,13 @@ pub fn open_commit(row: &[u8], sealed: &Bytes) -> Result<Commit, StoreError> {
     })?;
     let bytes = u128::from_be_bytes(bytes);
     Ok(Commit { sequence: (bytes >> 64) as u64, chain: bytes as u64 })
+}
+
+/// Computes the checksum over a row's name and value.
+fn checksum(row: &[u8], value: &[u8]) -> [u8; 16] {
+    let mut hash = blake3::Hasher::new();
+    hash.update(&(row.len() as u64).to_le_bytes()).update(row).update(value);
+    *hash.finalize().as_bytes().first_chunk().expect("32 bytes")
 }
 
 #[cfg(test)]

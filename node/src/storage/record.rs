@@ -11,10 +11,10 @@
 //! The engine's own checksums do not cover everything (a flipped bit in a journal header goes unnoticed), so each read
 //! verifies ours. The row's name is part of it: a record under another key's name is damaged too.
 //!
-//! It is there against damage, not against people: whoever can write to the disk can write a right one. A cryptographic hash, as earlier
-//! formats have it, was a tenth of what a read costs.
+//! It is there against damage, not against people: whoever can write to the disk can write a right one. A cryptographic
+//! hash would add a tenth to the cost of a read.
 
-use atoll_antientropy::{Digest, DotNote, State};
+use atoll_antientropy::{DotNote, State};
 use atoll_paxos::Ballot;
 use atoll_ring::{Epoch, NodeId};
 use bytes::Bytes;
@@ -23,9 +23,6 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 use super::summary::Summary;
 
 const FORMAT: u8 = 3;
-/// The checksum is one of blake3, over the hash of the state, or in the first format the state itself. Both are still read.
-const FORMAT_OF_HASH: u8 = 2;
-const FORMAT_OF_STATE: u8 = 1;
 const CHECKSUM_AT: std::ops::Range<usize> = 1..17;
 const NOTE_FLAG_AT: usize = 17;
 const NOTE_AT: usize = 18;
@@ -147,16 +144,10 @@ impl Record {
     pub fn decode(row: &[u8], value: &Bytes) -> Result<Record, Damaged> {
         let note_bytes = value.get(NOTE_FLAG_AT).and_then(|flag| Note::bytes(*flag));
         let state_at = NOTE_AT + note_bytes.ok_or(Damaged)?;
-        let Some(state) = value.get(state_at..) else { return Err(Damaged) };
-        let right = match value[0] {
-            FORMAT => quick_checksum(row, &value[NOTE_FLAG_AT..]),
-            FORMAT_OF_HASH => {
-                checksum(row, &[&value[NOTE_FLAG_AT..state_at], &Digest::of(state).0])
-            }
-            FORMAT_OF_STATE => checksum(row, &[&value[NOTE_FLAG_AT..]]),
-            _ => return Err(Damaged),
-        };
-        if value[CHECKSUM_AT] != right {
+        if value.len() < state_at
+            || value[0] != FORMAT
+            || value[CHECKSUM_AT] != quick_checksum(row, &value[NOTE_FLAG_AT..])
+        {
             return Err(Damaged);
         }
         let note = Note::decode(&value[NOTE_AT..state_at])?;
@@ -193,17 +184,6 @@ fn quick_checksum(row: &[u8], content: &[u8]) -> [u8; 16] {
     xxh3_128_with_seed(content, xxh3_64(row)).to_be_bytes()
 }
 
-/// Over the name of a row and what is in it, in parts.
-pub(super) fn checksum(row: &[u8], content: &[&[u8]]) -> [u8; 16] {
-    let mut hash = blake3::Hasher::new();
-    hash.update(&(row.len() as u64).to_le_bytes());
-    hash.update(row);
-    for part in content {
-        hash.update(part);
-    }
-    *hash.finalize().as_bytes().first_chunk().expect("32 bytes")
-}
-
 #[cfg(test)]
 mod tests {
     use atoll_antientropy::{Actor, Context, Event};
@@ -230,26 +210,6 @@ mod tests {
             assert_eq!(record.note, note);
             assert_eq!(record.bytes, state.encode());
             assert_eq!(record.state, state);
-        }
-    }
-
-    /// Stores that were written by earlier versions keep their values, and their damage is noticed.
-    #[test]
-    fn the_formats_before_are_read() {
-        let (note, state) = sample();
-        let record = Record::encode(b"row", Some(&note), &state.encode()).to_vec();
-        let state_at = NOTE_AT + DotNote::BYTES;
-        let hash = Digest::of(&record[state_at..]);
-        let of_hash = checksum(b"row", &[&record[NOTE_FLAG_AT..state_at], &hash.0]);
-        let of_state = checksum(b"row", &[&record[NOTE_FLAG_AT..]]);
-        for (format, right) in [(FORMAT_OF_HASH, of_hash), (FORMAT_OF_STATE, of_state)] {
-            let mut value = record.clone();
-            value[0] = format;
-            value[CHECKSUM_AT].copy_from_slice(&right);
-            let record = Record::decode(b"row", &value.clone().into()).expect("untouched");
-            assert_eq!((record.note, record.state), (Some(note), state.clone()));
-            *value.last_mut().expect("not empty") ^= 1;
-            assert_eq!(Record::decode(b"row", &value.into()), Err(Damaged));
         }
     }
 

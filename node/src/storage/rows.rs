@@ -172,7 +172,7 @@ pub fn retired(id: BucketId) -> Bytes {
 /// only, and a restored node begins another.
 pub fn is_of_any_life(row: &[u8]) -> bool {
     [BUCKET, RETIRED, PASSED, DOUBT, FLOOR].iter().any(|begin| row.starts_with(begin))
-        || [VIEW, ACCESS, SUMMARIES].contains(&row)
+        || [VIEW, ACCESS].contains(&row)
 }
 
 /// What the names of all floors begin with.
@@ -191,8 +191,6 @@ pub const PASSED: &[u8] = b"passed/";
 pub const PEER: &[u8] = b"peer/";
 /// What the names of all rows about doubt begin with.
 pub const DOUBT: &[u8] = b"doubt/";
-/// What the names of all rows begin with in which earlier versions kept what was damaged and in no quarantine.
-pub const DAMAGED: &[u8] = b"damaged/";
 /// What the names of all rows about owners that were not heard begin with.
 pub const UNHEARD: &[u8] = b"unheard/";
 /// Why there is doubt, for people. Longer than the name of any partition's row.
@@ -219,8 +217,6 @@ pub const SCRUB: &[u8] = b"scrub";
 pub const UNCLEAN_STARTS: &[u8] = b"unclean-starts";
 /// Present if the last stop was in order.
 pub const CLEAN: &[u8] = b"clean";
-/// Present if every record has its digest beside it.
-pub const SUMMARIES: &[u8] = b"summaries";
 /// The view, postcard.
 pub const VIEW: &[u8] = b"view";
 
@@ -245,7 +241,7 @@ mod tests {
         let actor = Actor { node: 3, incarnation: 9 };
         let kept = [bucket(BucketId([1; 16])), passed(Epoch(2)), doubt(Partition(1))];
         assert!(kept.iter().all(|row| is_of_any_life(row)));
-        assert!(is_of_any_life(VIEW) && is_of_any_life(SUMMARIES));
+        assert!(is_of_any_life(VIEW));
         let left = [SEQUENCE, INCARNATION, LOST, SCRUB, UNCLEAN_STARTS, CLEAN, b"raft/vote"];
         assert!(left.iter().all(|row| !is_of_any_life(row)));
         assert!(!is_of_any_life(&lease(actor, Partition(1))) && !is_of_any_life(&peer(NodeId(1))));

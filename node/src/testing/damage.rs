@@ -88,6 +88,9 @@ pub enum DamageError {
         /// Why.
         source: io::Error,
     },
+    /// The data directory has an unsupported format.
+    #[error(transparent)]
+    Format(#[from] directory::DirectoryError),
     /// The engine.
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -186,6 +189,7 @@ fn rank(seed: u64, row: &[u8]) -> u64 {
 
 /// The right to use a data directory, and that there is something in it.
 fn lock(data: &Path) -> Result<File, DamageError> {
+    directory::Directory::check_format(data)?;
     if fs::read_dir(data.join(STORE)).map_or(true, |mut entries| entries.next().is_none()) {
         return Err(DamageError::NoStore { data: data.to_owned() });
     }
@@ -290,6 +294,17 @@ mod tests {
             disk.close();
             writer.join().expect("no panic");
         }
+    }
+
+    #[test]
+    fn directory_of_an_older_format_is_not_damaged() {
+        let folder = directory(3);
+        fs::write(folder.path().join("identity"), "format = 4").expect("writable");
+        let (one, other) = (records(folder.path(), 1, 1), cut_journal(folder.path(), 1));
+        assert!(matches!(one, Err(DamageError::Format(_))), "{one:?}");
+        assert!(matches!(other, Err(DamageError::Format(_))), "{other:?}");
+        assert!(!folder.path().join("lock").exists());
+        assert_eq!(damaged(folder.path()), 0);
     }
 
     /// A directory in use is left alone, and so is one without data.

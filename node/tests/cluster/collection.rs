@@ -476,7 +476,7 @@ async fn a_damaged_floor_comes_back_with_the_next_round() {
     assert_gone(&cluster, KEY).await;
 }
 
-/// A damaged hint was kept for ever with its value, in a row of the node's own. Such rows of earlier versions go at the start.
+/// The value in a damaged hint must not outlive the deletion of its key.
 #[tokio::test(start_paused = true)]
 async fn a_damaged_hint_leaves_nothing() {
     let mut cluster = collecting(4).await;
@@ -487,8 +487,6 @@ async fn a_damaged_hint_leaves_nothing() {
     cluster.crash(fallback);
     let hint = rows::hint(owners[2], &cluster.row(KEY));
     assert!(cluster.store(fallback).damage(Space::Hints, &hint));
-    let (row, value) = ([rows::DAMAGED, &hint].concat().into(), Some("secret".into()));
-    cluster.store(fallback).apply(&[Write { space: Space::Meta, row, value }]).expect("memory");
     cluster.boot_all(&[owners[2], fallback]).await;
     cluster.settle().await;
     delete(&cluster, KEY).await;

@@ -7,14 +7,14 @@
 //! {"settled":{"at_us":...}}                                  faults are over, and repair was given its time
 //! {"held":{"node":1,"key":"a","role":"owner",...}}           what one disk holds in the end
 //! {"hints":{"node":1,"count":0}}                             hints a node still keeps in the end
-//! {"format":3}                                               first, if lines of the next three kinds follow
+//! {"format":5}                                               the version of this format
 //! {"in_session":{"session":2}}                               whoever this is sends along what it has seen
-//! {"asked":{...}}   {"answered":{...}}   {"keeps":{...}}     values of other kinds: see [`kinds`]; since format 2
-//! {"wants":{...}}   {"decided":{...}}                      strong keys: see [`strong`]; since format 4, transactions since 5
-//! {"fault":{"at_us":900,"kind":"kill","says":"n2 is killed"}}  what was broken or healed meanwhile; since format 3
+//! {"asked":{...}}   {"answered":{...}}   {"keeps":{...}}     values of other kinds: see [`kinds`]
+//! {"wants":{...}}   {"decided":{...}}                      strong keys: see [`strong`]
+//! {"fault":{"at_us":900,"kind":"kill","says":"n2 is killed"}}  what was broken or healed meanwhile
 //! ```
 //!
-//! A history without a format is of the first one, which knew registers only, and is read as ever.
+//! The format line is optional. A history that declares another format is refused.
 //!
 //! **A value is the number of the operation that wrote it.** Whoever records knows which bytes those were. So a value that
 //! nobody wrote, or that was written twice, cannot be said by accident.
@@ -32,8 +32,8 @@ use self::{
 pub mod kinds;
 pub mod strong;
 
-/// The newest format, and the oldest.
-pub const FORMATS: std::ops::RangeInclusive<u32> = 1..=5;
+/// The only history format that this version reads and writes.
+pub const FORMAT: u32 = 5;
 
 /// The number of an operation, from 1, in the order of their beginnings; also the value that a put writes.
 pub type Op = u64;

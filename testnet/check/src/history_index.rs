@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    history::{Dot, Effect, Event, FORMATS, Held, Levels, Op, Reply, Value, What},
+    history::{Dot, Effect, Event, FORMAT, Held, Levels, Op, Reply, Value, What},
     kinds::KindBooks,
     strong::StrongBooks,
     verdict::Figures,
@@ -55,8 +55,8 @@ pub enum Nonsense {
     /// Only writes need an excuse.
     #[error("operation {0} is excused and is no write")]
     NothingToExcuse(Op),
-    /// Written by a newer program.
-    #[error("format {0} is not known here")]
+    /// Written by another version.
+    #[error("history format {0} is not supported; this version reads only format {FORMAT}")]
     UnknownFormat(u32),
     /// The end of a history comes after all the rest of it.
     #[error("{0} comes after the cluster had settled")]
@@ -224,7 +224,7 @@ impl HistoryIndex {
                 self.is_over("a count of hints")?;
                 self.hints.insert(*node, *count);
             }
-            Event::Format(format) if FORMATS.contains(format) => {}
+            Event::Format(FORMAT) => {}
             Event::Format(format) => return Err(Nonsense::UnknownFormat(*format)),
             Event::InSession { session } => {
                 self.in_session.insert(*session);

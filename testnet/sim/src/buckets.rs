@@ -36,7 +36,7 @@ pub async fn make_kinds(world: &RefCell<World>, me: NodeId) {
         let made = make(world, me, kind.word(), kind, COPIES).await;
         assert_eq!(made, world.borrow().cluster.bucket(&format!("{kind}/")), "of {kind}");
     }
-    world.borrow_mut().recorder.event(Event::Format(2));
+    world.borrow_mut().recorder.event(Event::Format(atoll_check::history::FORMAT));
 }
 
 /// Makes that of strong keys.
@@ -44,7 +44,7 @@ pub async fn make_strong(world: &RefCell<World>, me: NodeId) {
     let kind = Kind::Strong;
     let made = make(world, me, kind.word(), kind, COPIES).await;
     assert_eq!(made, world.borrow().cluster.bucket(&format!("{kind}/")));
-    world.borrow_mut().recorder.event(Event::Format(5));
+    world.borrow_mut().recorder.event(Event::Format(atoll_check::history::FORMAT));
 }
 
 /// Makes one, through whoever answers first.

@@ -6,8 +6,6 @@
 //!   the state, postcard
 //! ```
 //!
-//! Format 1 also had running totals of counters. They are not used any more ([`super::counting`] says why).
-//!
 //! It is written anew each time and put in place of the old one, synced, so a crash leaves one or the other. A lock file
 //! beside it keeps two programs from using one session at the same time.
 
@@ -60,7 +58,6 @@ pub enum SessionFileError {
 }
 
 const HEAD: &[u8] = b"atoll session 2\n";
-const HEAD_BEFORE: &[u8] = b"atoll session 1\n";
 const CHECKSUM_BYTES: usize = 32;
 /// Far more than the largest session has.
 const BYTES_MAX: u64 = 256 << 20;
@@ -127,20 +124,11 @@ fn written(state: &SessionState) -> Vec<u8> {
 }
 
 fn read(bytes: &[u8]) -> Option<SessionState> {
-    let before = bytes.strip_prefix(HEAD_BEFORE);
-    let (checksum, state) =
-        bytes.strip_prefix(HEAD).or(before)?.split_at_checked(CHECKSUM_BYTES)?;
+    let (checksum, state) = bytes.strip_prefix(HEAD)?.split_at_checked(CHECKSUM_BYTES)?;
     if blake3::hash(state).as_bytes() != checksum {
         return None;
     }
-    match before {
-        None => postcard::from_bytes(state).ok(),
-        Some(_) => {
-            let ((cluster, _number, seen), _totals): (([u8; 16], u128, _), _) =
-                postcard::take_from_bytes(state).ok()?;
-            Some(SessionState { cluster, seen })
-        }
-    }
+    postcard::from_bytes(state).ok()
 }
 
 fn beside(path: &Path, ending: &str) -> PathBuf {
@@ -152,10 +140,6 @@ fn beside(path: &Path, ending: &str) -> PathBuf {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
-    use bytes::Bytes;
-
     use super::*;
 
     const HERE: [u8; 16] = [1; 16];
@@ -192,17 +176,5 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let (_, state) = SessionFile::open(file.path(), HERE).unwrap();
         assert!(state.seen.is_empty());
-    }
-
-    /// A session of the format before: what it has seen is taken over, and what it has counted is not.
-    #[test]
-    fn a_session_of_format_1_goes_on() {
-        let seen = BTreeMap::from([(([7_u8; 16], Bytes::from("k")), Bytes::from("token"))]);
-        let counted = BTreeMap::from([(3_u8, (8_u64, 8_i64))]);
-        let state = postcard::to_stdvec(&(HERE, u128::MAX, &seen, counted)).unwrap();
-        let bytes = [HEAD_BEFORE, blake3::hash(&state).as_bytes(), &state].concat();
-        let state = read(&bytes).expect("a session");
-        assert_eq!((state.cluster, state.seen), (HERE, seen));
-        assert!(read(&bytes[..bytes.len() - 1]).is_none(), "cut");
     }
 }

@@ -27,10 +27,10 @@ pub struct Wants {
     pub key: String,
     /// What.
     pub wish: Wish,
-    /// The first of the wishes that are one transaction, or one snapshot; none: it is one by itself. Since format 5.
+    /// The first of the wishes that are one transaction, or one snapshot; none: it is one by itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub with: Option<Op>,
-    /// The token of the lock under which it is done; none: there is no lock. Since format 5.
+    /// The token of the lock under which it is done; none: there is no lock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<u64>,
 }

@@ -104,7 +104,7 @@ impl Pencil {
 
     fn verdict(&self) -> Verdict {
         let settled = Event::Settled { at_us: self.events.len() as u64 };
-        let mut events = vec![Event::Format(2), Event::InSession { session: 9 }];
+        let mut events = vec![Event::Format(5), Event::InSession { session: 9 }];
         events.extend(self.events.iter().cloned());
         events.push(settled);
         events.extend(self.kept.iter().cloned());
@@ -385,14 +385,14 @@ fn owners_hold_the_same_in_the_end() {
     }
 }
 
-/// A history without a format is read as ever, one of a newer format is not read.
+/// The format line is optional; any format but the current one is refused.
 #[test]
 fn histories_say_their_format() {
     let mut judge = atoll_check::Judge::new();
-    for format in [1, 2, 3, 4] {
-        judge.hear(&Event::Format(format)).expect("this one");
+    judge.hear(&Event::Format(5)).expect("the current format");
+    for format in [1, 2, 3, 4, 6] {
+        assert!(judge.hear(&Event::Format(format)).is_err(), "format {format}");
     }
-    assert!(judge.hear(&Event::Format(6)).is_err());
     let line = r#"{"begin":{"op":1,"at_us":0,"session":1,"key":"a","what":"put","with":{"n":3,"need":2,"owners":2,"durable":2}}}"#;
     judge.hear_file(line.as_bytes()).expect("as ever");
 }

@@ -96,7 +96,7 @@ fn other_kinds_in_words() {
         Event::Keeps(Keeps { node, key: key.into(), owner, readable, digest, shown, context })
     };
     let events = [
-        Event::Format(3),
+        Event::Format(5),
         Event::Asked(asked),
         Event::Answered(Answered { op: 1, at_us: 1_004_200, reply: stored }),
         Event::Settled { at_us: 2_000_000 },
