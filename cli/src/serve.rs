@@ -171,13 +171,8 @@ async fn serve(args: Args, cluster: Option<&str>, format: Format) -> Result<()> 
 
     let mut doors = Vec::new();
     if let Some(listener) = http {
-        let door = atoll_gateway::http::Door::new(
-            client.clone(),
-            profile,
-            tokens.clone(),
-            args.host,
-            tls.clone(),
-        );
+        let door =
+            atoll_gateway::http::Door::new(client.clone(), tokens.clone(), args.host, tls.clone());
         doors.push(
             atoll_gateway::http::serve(door.map_err(unusable)?, listener, stop.clone())
                 .boxed_local(),

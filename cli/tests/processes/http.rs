@@ -509,6 +509,15 @@ fn the_console_opens_by_a_link() {
     assert_eq!(news["status"]["nodes"].as_array().map(Vec::len), Some(3), "{news}");
     assert!(news["cut"].is_null(), "these nodes may not be broken: {news}");
     door.ask("PUT", "/ui/cut/n1", &inside, b"").problem(403, "faults not allowed");
+
+    // Read and write quorums overlap, so no probe may be stale.
+    let measured =
+        door.ask("POST", "/ui/freshness?r=2&w=2&strict=true", &inside, b"").is(200).json();
+    let points = measured["points"].as_array().expect("a list");
+    assert_eq!(points.len(), 12, "{measured}");
+    assert!(points.iter().all(|point| point["stale"] == 0), "{measured}");
+    assert!(measured["title"].as_str().is_some_and(|title| title.ends_with("fresh at once")));
+    door.ask("POST", "/ui/freshness?r=9", &inside, b"").is(400);
 }
 
 impl Door {

@@ -102,7 +102,7 @@ pub struct WriteReply {
     pub dot: Dot,
     /// Who acknowledged.
     pub receipt: Receipt,
-    /// What [`Options::returning`] asked for. None for strong keys, for many keys at once, and from nodes of an earlier version.
+    /// What [`Options::returning`] asked for. None for strong keys and for many keys at once.
     pub after: Option<After>,
 }
 

@@ -1,7 +1,7 @@
-// Freshness: how soon a read sees a write with these levels. The door measures it, and draws it as `atoll bench` does.
+// Freshness: how soon a read sees a write with these levels. The gateway measures it.
 
 import { ask, explain, query } from "./api.js";
-import { change, html, say } from "./dom.js";
+import { change, html, ms, say, svg } from "./dom.js";
 import { Quorum } from "./quorum.js";
 
 /** How long the door measures. */
@@ -30,12 +30,11 @@ export async function freshness(root) {
       const found = await ask(`/ui/freshness${query(quorum.choices)}`, { method: "POST" });
       say(title, found.title);
       say(says, `With N = ${n}, R = ${r} and W = ${w}, counted from the moment in which a write was confirmed.`);
-      // drawn by the door itself; what comes from elsewhere is escaped there
-      const drawn = found.figure && new DOMParser().parseFromString(found.figure, "text/html").body;
-      figure.replaceChildren(...(drawn?.children ?? []));
+      figure.replaceChildren(...(found.points.length ? [result(found, figure.clientWidth)] : []));
     } catch (problem) {
       say(title, `Nothing measured: ${problem.title}`);
       say(says, problem.detail ?? "");
+      figure.replaceChildren();
     }
     clearInterval(tick);
     say(measure, "Measure again");
@@ -52,4 +51,95 @@ export async function freshness(root) {
     change(measure, { disabled: true });
   }
   return () => {};
+}
+
+const percent = (share) => `${Number((100 * share).toFixed(2))}\u00a0%`;
+const freshShare = ({ reads, stale }) => 1 - stale / reads;
+
+/** The highest share that a point's reads can demonstrate (the "rule of three"). */
+const ceiling = ({ reads }) => Math.max(0, 1 - 3 / reads);
+
+/** Returns the chart with its caption and a table of the same data. */
+function result({ points, failed }, width) {
+  const row = (tag, cells) => html("tr", cells.map((cell) => html(tag, String(cell))));
+  const rows = points.map((point) => {
+    const interval = `${percent(point.fresh_low)} to ${percent(point.fresh_high)}`;
+    return row("td", [`${point.delay_ms}\u00a0ms`, point.reads, point.stale, percent(freshShare(point)), interval]);
+  });
+  return html(
+    "figure",
+    html("h2", "Share of fresh reads, by the time since the write was acknowledged"),
+    chart(points, Math.max(width, 300)),
+    html(
+      "figcaption",
+      "Bars are 95 % confidence intervals. A hollow point had no stale read and is drawn at 1 − 3/n (dotted line), ",
+      "the most that n reads can demonstrate.",
+      failed > 0 && ` Failed probes, which are not counted: ${failed}.`,
+    ),
+    html(
+      "details",
+      html("summary", "Data"),
+      html("table", html("thead", row("th", ["delay", "reads", "stale", "fresh", "95 % interval"])), html("tbody", rows)),
+    ),
+  );
+}
+
+/** Draws the points. Time is logarithmic, with a separate position for zero; shares are spaced by their nines. */
+function chart(points, width) {
+  const height = width < 600 ? 300 : 430;
+  const [left, right, top, bottom] = [58, width - 20, 14, height - 44];
+  const scale = (from, to, start, end) => (value) => start + ((value - from) / (to - from)) * (end - start);
+
+  const longest = Math.max(200, ...points.map((point) => point.actual_delay_ms));
+  const logX = scale(-1, Math.log10(longest), left + 50, right);
+  const x = (time) => (time === 0 ? left + 12 : logX(Math.log10(time)));
+
+  const nines = (share) => -Math.log10(1 - share);
+  const highest = nines(Math.max(0.9, ...points.map(ceiling))) + 0.2;
+  const lowest = Math.floor(Math.min(highest - 1, ...points.map((point) => nines(point.fresh_low))));
+  const ninesY = scale(lowest, highest, bottom, top);
+  const y = (share) => ninesY(Math.min(nines(share), highest));
+
+  const line = (name, x1, y1, x2, y2) => svg("line", { class: name, x1, y1, x2, y2 });
+  const label = (text, x, y, anchor) => svg("text", { x, y, "text-anchor": anchor }, text);
+  const shares = [0, 0.5, 0.9, 0.95, 0.99, 0.995, 0.999].filter((share) => y(share) > top && y(share) < bottom + 1);
+  const axes = [
+    ...shares.map((share) => [
+      line("grid", left, y(share), right, y(share)),
+      label(percent(share), left - 8, y(share) + 4, "end"),
+    ]),
+    ...[0, 0.1, 1, 10, 100].map((time) => [
+      line("grid", x(time), top, x(time), bottom),
+      label(time === 0 ? "0" : `${time} ms`, x(time), bottom + 18, "middle"),
+    ]),
+    label("time from the acknowledgement to the read", (left + right) / 2, height - 4, "middle"),
+  ];
+
+  const placed = points.map((point) => ({
+    ...point,
+    cx: x(point.delay_ms === 0 ? 0 : point.actual_delay_ms),
+    cy: y(Math.min(freshShare(point), ceiling(point))),
+  }));
+  // Two points without stale reads are not connected: their true shares are unknown.
+  const curve = placed.slice(1).map((to, index) => {
+    const from = placed[index];
+    return from.stale + to.stale > 0 && line("curve", from.cx, from.cy, to.cx, to.cy);
+  });
+  const marks = placed.map((point) => {
+    const { cx, cy, reads, stale } = point;
+    const tip = `${ms(point.actual_delay_ms)} after the acknowledgement: ${stale} of ${reads} reads stale`;
+    return [
+      line("interval", cx, y(point.fresh_low), cx, stale ? y(point.fresh_high) : cy),
+      svg("circle", { class: stale ? "point" : "point hollow", cx, cy, r: 4 }, svg("title", tip)),
+    ];
+  });
+  const limit = placed.map((point) => `${point.cx},${y(ceiling(point))}`).join(" ");
+  return svg(
+    "svg",
+    { viewBox: `0 0 ${width} ${height}`, role: "img", "aria-label": "Share of fresh reads by delay" },
+    axes.flat(),
+    svg("polyline", { class: "ceiling", points: limit }),
+    curve,
+    marks.flat(),
+  );
 }

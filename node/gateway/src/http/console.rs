@@ -52,9 +52,6 @@ const FILES: &[Asset] = assets! {
         "shell.js" "theme.js" "words.js";
 };
 
-/// Drawn as the reports of `atoll bench` are.
-const FIGURE_STYLE: Asset = ("figure.css", "text/css; charset=utf-8", atoll_bench::FIGURE_STYLE);
-
 /// Nothing from elsewhere is loaded or run, and no other page may show this one.
 const POLICY: &str =
     "default-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
@@ -70,7 +67,7 @@ pub(crate) fn routes() -> Router<Arc<Door>> {
         .route("/ui/freshness", post(measure))
         .route("/ui/cut", delete(heal))
         .route("/ui/cut/{node}", put(cut_off));
-    for asset in FILES.iter().chain([&FIGURE_STYLE]) {
+    for asset in FILES {
         router = router.route(&format!("/ui/{}", asset.0), file(asset));
     }
     router
@@ -180,8 +177,7 @@ mod tests {
     /// It is small, needs nothing from elsewhere, and each module that is imported is there.
     #[test]
     fn the_files_are_small_and_whole() {
-        let all = FILES.iter().chain([&FIGURE_STYLE]);
-        let bytes: usize = all.map(|(_, _, text)| text.len()).sum();
+        let bytes: usize = FILES.iter().map(|(_, _, text)| text.len()).sum();
         assert!(bytes < BYTES_MAX, "{bytes} bytes");
         for (name, _, text) in FILES {
             for address in text.split("http").skip(1).filter(|rest| rest.contains("://")) {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::tokens::{TokenFile, Tokens, TokensError};
-use atoll_client::{Client, Profile};
+use atoll_client::Client;
 use atoll_transport::Https;
 use axum::{
     Router,
@@ -54,14 +54,13 @@ pub struct Door {
 }
 
 impl Door {
-    /// A door to the cluster of this client and its profile, for whoever has one of these tokens. `hosts` are further names under which it may be asked,
+    /// A door to the cluster of this client, for whoever has one of these tokens. `hosts` are further names under which it may be asked,
     /// besides those of the certificate.
     ///
     /// # Errors
     /// The file of the tokens cannot be used.
     pub fn new(
         client: Arc<Client>,
-        profile: Profile,
         tokens: TokenFile,
         hosts: Vec<String>,
         https: Option<Https>,
@@ -69,7 +68,7 @@ impl Door {
         Ok(Arc::new(Door {
             asking: Asking::of(client.clone()),
             live: Live::new(),
-            freshness: Freshness::of(profile),
+            freshness: Freshness::default(),
             client,
             tokens: Tokens::of(tokens)?,
             hosts: Hosts::new(hosts, https.clone()),

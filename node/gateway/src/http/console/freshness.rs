@@ -1,88 +1,151 @@
-//! How soon a read sees a write: measured for a few seconds by probes, beside what is to be expected.
+//! Measures how soon a read sees a write. `console/freshness.js` draws the result.
 
-use std::{future::pending, io, time::Duration};
+use std::time::Duration;
 
-use atoll_bench::{Probing, Report, Run, RunError, format::time, freshness};
 use atoll_client::{
-    Client, Kind, Options, Profile, QuorumRequest,
+    Client, Kind, Options, QuorumRequest, StalenessPoint, StalenessProbe,
     bucket::{Creation, Properties},
 };
 use atoll_output::object;
-use axum::http::StatusCode;
 use serde::Serialize;
-use tokio::{runtime, sync::Mutex, task::spawn_blocking};
+use tokio::sync::Mutex;
 
 use crate::http::problem::{Asked, Problem};
 
-/// How long is measured, and how many probes per second: enough to speak of 99.9 %, which takes some 3,000 without a stale one.
-const LENGTH: Duration = Duration::from_secs(10);
+/// A claim about 99.9 % of reads needs about 3,000 reads without a stale one.
+const DURATION: Duration = Duration::from_secs(10);
 const PROBES_PER_S: u32 = 320;
 
-/// Where the probes write: their keys are nobody else's, and stay.
+/// Delays from the acknowledgement of a write to the read, in microseconds.
+const DELAYS_US: [u64; 12] =
+    [0, 100, 200, 500, 1000, 2000, 5000, 10_000, 20_000, 50_000, 100_000, 200_000];
+
+/// The share of fresh reads that the title reports on.
+const TARGET: f64 = 0.999;
+
+/// The bucket that holds the probes' keys. They are reused by the next measurement.
 const BUCKET: &str = "console-probes";
 
-/// One measurement after the other: two at a time would measure each other.
+/// Runs one measurement at a time, because two would overwrite each other's keys.
+#[derive(Default)]
 pub(crate) struct Freshness {
-    profile: Profile,
-    turn: Mutex<()>,
+    running: Mutex<()>,
 }
 
 impl Freshness {
-    pub(crate) fn of(profile: Profile) -> Self {
-        Freshness { profile, turn: Mutex::new(()) }
-    }
-
-    /// Writes keys of its own and reads each at a chosen time after its acknowledgement.
+    /// Runs the probes and returns a summary and one point per delay.
     pub(crate) async fn measure(
         &self,
         client: &Client,
         quorum: QuorumRequest,
     ) -> Result<impl Serialize + use<>, Problem> {
-        let busy = |_| Problem::busy("somebody measures already");
-        let _turn = self.turn.try_lock().map_err(busy)?;
+        let busy = |_| Problem::busy("another measurement is running");
+        let _running = self.running.try_lock().map_err(busy)?;
+        let failed = |error| Problem::of(Asked::BeforeWrite, &error);
         let bucket = Creation {
             name: BUCKET.to_owned(),
             kind: Kind::Register,
             n: None,
             properties: Properties::default(),
         };
-        let created = client.create_bucket(bucket, &Options::default()).await;
-        created.map_err(|error| Problem::of(Asked::BeforeWrite, &error))?;
-        let profile = self.profile.clone();
-        // a load has a thread of its own, so that the door does not wait for it, nor it for the door
-        let ran = spawn_blocking(move || {
-            let probing =
-                Some(Probing { rate: Some(PROBES_PER_S), alone: true, ..Probing::default() });
-            let bucket = Some(BUCKET.to_owned());
-            let run = Run { length: LENGTH, quorum, probing, bucket, ..Run::default() };
-            let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
-            Ok(runtime.block_on(atoll_bench::run(&run, &profile, pending())))
-        });
-        let ran: io::Result<Result<Report, RunError>> = ran.await.expect("a load does not panic");
-        let failed = |error: String| {
-            Problem::new(StatusCode::SERVICE_UNAVAILABLE, "nothing measured", error)
+        client.create_bucket(bucket, &Options::default()).await.map_err(failed)?;
+        let probe = StalenessProbe {
+            delays: DELAYS_US.map(Duration::from_micros).into(),
+            interval: Duration::from_secs(1) / PROBES_PER_S,
+            duration: DURATION,
         };
-        let report = ran.map_err(|error| failed(error.to_string()))?;
-        let report = report.map_err(|error| failed(error.to_string()))?;
+        let options = Options { bucket: Some(BUCKET.to_owned()), quorum, ..Options::default() };
+        let mut points = client.probe_staleness(&probe, &options).await.map_err(failed)?;
+        let failures: u32 = points.iter().map(|point| point.failed).sum();
+        points.retain(|point| point.reads > 0);
+        let document = |point: &StalenessPoint| {
+            let (low, high) = fresh_interval(point.reads, point.stale);
+            object! {
+                delay_ms: milliseconds(point.delay),
+                actual_delay_ms: milliseconds(point.actual_delay),
+                reads: point.reads,
+                stale: point.stale,
+                fresh_low: low,
+                fresh_high: high,
+            }
+        };
         Ok(object! {
-            title: title(&report),
-            // an element in HTML; null if no read could be judged
-            figure: freshness(&report),
+            title: title(&points),
+            failed: failures,
+            points: points.iter().map(document).collect::<Vec<_>>(),
         })
     }
 }
 
-/// What was found, in a sentence that so many reads allow.
-fn title(report: &Report) -> String {
-    let from = report.probes.as_ref().and_then(|probes| probes.fresh_from(0.999));
-    match from {
-        None => "Some reads are stale for longer than was measured".into(),
-        Some(from) => {
-            let share = if from.certain { "99.9 % of reads" } else { "Nearly all reads" };
-            match from.t_us {
-                0 => format!("{share} are fresh at once"),
-                t_us => format!("{share} are fresh after {}", time(t_us)),
-            }
-        }
+/// Summarizes the result. The title names a percentage only if there were enough reads to
+/// support it with 95 % confidence.
+fn title(points: &[StalenessPoint]) -> String {
+    if points.is_empty() {
+        return "No probe succeeded".into();
+    }
+    // Pool the delays from the longest one downwards while each meets the target by itself.
+    let meets_target = |point: &&StalenessPoint| {
+        f64::from(point.reads - point.stale) / f64::from(point.reads) >= TARGET
+    };
+    let fresh: Vec<_> = points.iter().rev().take_while(meets_target).collect();
+    let Some(first) = fresh.last() else {
+        return "Some reads are stale for longer than was measured".into();
+    };
+    let reads: u32 = fresh.iter().map(|point| point.reads).sum();
+    let lower_bound = match fresh.iter().map(|point| point.stale).sum() {
+        0 => 1.0 - 3.0 / f64::from(reads), // the rule of three
+        stale => fresh_interval(reads, stale).0,
+    };
+    let share = if lower_bound >= TARGET { "99.9 % of reads" } else { "Nearly all reads" };
+    match first.delay {
+        Duration::ZERO => format!("{share} are fresh at once"),
+        delay => format!("{share} are fresh after {} ms", milliseconds(delay)),
+    }
+}
+
+/// Returns the 95 % Wilson score interval of the share of fresh reads.
+fn fresh_interval(reads: u32, stale: u32) -> (f64, f64) {
+    const Z: f64 = 1.959_964;
+    let n = f64::from(reads);
+    let share = f64::from(reads - stale) / n;
+    let center = share + Z * Z / (2.0 * n);
+    let radius = Z * (share * (1.0 - share) / n + Z * Z / (4.0 * n * n)).sqrt();
+    let bound = |value: f64| (value / (1.0 + Z * Z / n)).clamp(0.0, 1.0);
+    (bound(center - radius), bound(center + radius))
+}
+
+fn milliseconds(duration: Duration) -> f64 {
+    duration.as_micros() as f64 / 1000.0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the title for these numbers of reads and stale reads at 0, 1, 2, ... ms.
+    fn title_for(counts: &[(u32, u32)]) -> String {
+        let point = |(&(reads, stale), ms): (&(u32, u32), u64)| StalenessPoint {
+            delay: Duration::from_millis(ms),
+            reads,
+            stale,
+            ..StalenessPoint::default()
+        };
+        title(&counts.iter().zip(0..).map(point).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn title_claims_only_what_the_sample_supports() {
+        assert_eq!(title_for(&[(1600, 0), (1600, 0)]), "99.9 % of reads are fresh at once");
+        assert_eq!(title_for(&[(1600, 9), (1600, 0)]), "Nearly all reads are fresh after 1 ms");
+        assert_eq!(title_for(&[(1600, 1), (1600, 1)]), "Nearly all reads are fresh at once");
+        assert!(title_for(&[(9000, 0), (100, 1)]).starts_with("Some reads are stale"));
+        assert_eq!(title_for(&[]), "No probe succeeded");
+    }
+
+    #[test]
+    fn interval_matches_a_published_example() {
+        // Newcombe, Statistics in Medicine 17 (1998), table II: 81 of 263.
+        let (low, high) = fresh_interval(263, 263 - 81);
+        assert!((low - 0.2553).abs() < 1e-4 && (high - 0.3662).abs() < 1e-4, "{low} {high}");
     }
 }
