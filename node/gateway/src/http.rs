@@ -16,8 +16,6 @@ mod keys;
 mod listing;
 mod many;
 mod metrics;
-#[cfg(test)]
-mod monitoring;
 mod openapi;
 mod operation;
 mod path;

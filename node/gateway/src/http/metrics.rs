@@ -20,8 +20,8 @@ use axum::{
 use crate::http::{keys::document, problem::Problem, request::Request};
 
 /// A metric: its name, what it says, and what a node's status makes of it.
-pub(crate) struct Metric {
-    pub(crate) name: &'static str,
+struct Metric {
+    name: &'static str,
     kind: Kind,
     help: &'static str,
     read: fn(&Known, &mut Samples),
@@ -40,7 +40,7 @@ struct Known<'a> {
     all: &'a ClusterStatus,
 }
 
-pub(crate) const METRICS: &[Metric] = &[
+const METRICS: &[Metric] = &[
     gauge("atoll_build_info", "The version of the node; always 1.", |it, out| {
         out.add(&[("version", &it.status.version)], 1);
     }),
@@ -355,5 +355,24 @@ mod tests {
         let mut samples = samples();
         samples.add(&[("version", "a\"b\\c\nd")], 1);
         assert_eq!(samples.lines, "atoll_x{node=\"n1\",version=\"a\\\"b\\\\c\\nd\"} 1\n");
+    }
+
+    /// The alerts and the dashboard in `docs/monitoring` are edited by hand.
+    #[test]
+    fn monitoring_files_name_only_existing_metrics() {
+        for file in ["alerts.yml", "alerts_test.yml", "grafana.json"] {
+            let path = format!("{}/../../docs/monitoring/{file}", env!("CARGO_MANIFEST_DIR"));
+            let text = std::fs::read_to_string(path).expect("the file exists");
+            let names: Vec<&str> = text
+                .split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_')
+                .filter(|word| word.starts_with("atoll_") || word.starts_with("process_"))
+                .map(|word| word.strip_suffix("_bucket").unwrap_or(word))
+                .collect();
+            assert!(!names.is_empty(), "{file} names no metric");
+            for name in names {
+                let exists = name == "atoll_up" || METRICS.iter().any(|metric| metric.name == name);
+                assert!(exists, "{file} names the unknown metric `{name}`");
+            }
+        }
     }
 }
