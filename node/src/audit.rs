@@ -15,16 +15,14 @@ use std::{
     net::SocketAddr,
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
-    sync::Mutex,
+    sync::{Arc, Mutex},
     time::{Duration, SystemTime},
 };
 
 use atoll_ring::{Command, NodeId};
 use atoll_transport::Holder;
-use atoll_wire::{BucketId, Change, Envelope, Reply, Request, Role};
+use atoll_wire::{BucketId, Change, Envelope, Reply, Request, Role, bucket::Entry};
 use serde::Serialize;
-
-use crate::node::Local;
 
 /// Bytes of a file: about 80,000 lines.
 pub const BYTES_MAX: u64 = 16 << 20;
@@ -160,9 +158,13 @@ fn open(path: &Path) -> io::Result<File> {
     fs::OpenOptions::new().append(true).create(true).mode(0o600).open(path)
 }
 
-/// What a request does, if that belongs into the audit log.
-pub(crate) fn deed(node: &Local, envelope: &Envelope, request: &Request) -> Option<String> {
-    let name = |bucket: &BucketId| match node.buckets().known(*bucket) {
+/// What a request does, if that belongs into the audit log. `known` looks up a bucket.
+pub(crate) fn deed(
+    envelope: &Envelope,
+    request: &Request,
+    known: impl Fn(BucketId) -> Option<Arc<Entry>>,
+) -> Option<String> {
+    let name = |bucket: &BucketId| match known(*bucket) {
         Some(entry) => entry.definition.name.to_string(),
         None => bucket.to_string(),
     };

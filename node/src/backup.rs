@@ -19,6 +19,7 @@ use std::{
     time::Duration,
 };
 
+use atoll_ring::NodeId;
 use atoll_wire::{Backup, BackupPage, BackupRow, ErrorCode, Failure, Reply, limits::DUMP_ROWS_MAX};
 use bytes::Bytes;
 use tokio::{
@@ -27,9 +28,11 @@ use tokio::{
 };
 
 use crate::{
-    node::{Node, failed},
-    rebalance, replica,
-    storage::{Snapshot, Space, StoreError, rows},
+    clock::Clock,
+    replica,
+    request::{activity::Activity, failed},
+    storage::{Snapshot, Space, StoreError, commit::Disk, rows},
+    tasks::Tasks,
 };
 
 pub mod file;
@@ -61,17 +64,16 @@ const ORDER: [Space; 5] =
 
 /// The backup of this node that is under way, if any.
 pub(crate) struct Backups {
+    id: NodeId,
+    clock: Arc<dyn Clock>,
+    disk: Arc<Disk>,
+    tasks: Arc<Tasks>,
+    activity: Arc<Activity>,
     state: Mutex<State>,
     /// One page at a time.
     turn: Semaphore,
     /// There is a snapshot, or none is waited for any more.
     moved_on: Notify,
-}
-
-impl Default for Backups {
-    fn default() -> Self {
-        Backups { state: Mutex::default(), turn: Semaphore::new(1), moved_on: Notify::new() }
-    }
 }
 
 #[derive(Default)]
@@ -100,6 +102,17 @@ struct Taken {
 }
 
 impl Backups {
+    pub(crate) fn new(
+        id: NodeId,
+        clock: Arc<dyn Clock>,
+        disk: Arc<Disk>,
+        tasks: Arc<Tasks>,
+        activity: Arc<Activity>,
+    ) -> Self {
+        let (state, turn, moved_on) = (Mutex::default(), Semaphore::new(1), Notify::new());
+        Backups { id, clock, disk, tasks, activity, state, turn, moved_on }
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("no panic holds it")
     }
@@ -123,23 +136,23 @@ impl Backups {
 }
 
 /// Answers with a page.
-pub(crate) async fn answer(node: Arc<Node>, asked: Backup) -> Reply {
-    let _turn = node.backups().turn.acquire().await.expect("it is never closed");
+pub(crate) async fn answer(backups: Arc<Backups>, asked: Backup) -> Reply {
+    let _turn = backups.turn.acquire().await.expect("it is never closed");
     let page = match asked.page {
-        0 => announce(&node, asked.backup),
-        1 => take(&node, asked.backup).await,
+        0 => announce(&backups, asked.backup),
+        1 => take(&backups, asked.backup).await,
         _ => Ok(()),
     };
     match page {
-        Ok(()) => next_page(&node, &asked).await.map_or_else(failed, Reply::BackedUp),
+        Ok(()) => next_page(&backups, &asked).await.map_or_else(failed, Reply::BackedUp),
         Err(failure) => failed(failure),
     }
 }
 
 /// Page 0: from now on nothing is removed that others have.
-fn announce(node: &Arc<Node>, backup: u128) -> Result<(), Failure> {
-    let now = node.clock().now();
-    let mut state = node.backups().state();
+fn announce(backups: &Backups, backup: u128) -> Result<(), Failure> {
+    let now = backups.clock.now();
+    let mut state = backups.state();
     if let State::Taken(taken) = &*state
         && taken.backup != backup
         && taken.snapshot.is_some()
@@ -147,7 +160,7 @@ fn announce(node: &Arc<Node>, backup: u128) -> Result<(), Failure> {
     {
         let detail = format!(
             "another backup of {} is under way; one that was interrupted is forgotten after {} s",
-            node.id(),
+            backups.id,
             SILENT_MAX.as_secs()
         );
         let refused = Failure::refused(ErrorCode::Overloaded, detail);
@@ -158,35 +171,35 @@ fn announce(node: &Arc<Node>, backup: u128) -> Result<(), Failure> {
 }
 
 /// Page 1: this is the moment.
-async fn take(node: &Arc<Node>, backup: u128) -> Result<(), Failure> {
-    match &*node.backups().state() {
+async fn take(backups: &Arc<Backups>, backup: u128) -> Result<(), Failure> {
+    match &*backups.state() {
         State::Announced { backup: announced, at }
-            if *announced == backup && node.clock().now() - *at < ANNOUNCED_MAX => {}
+            if *announced == backup && backups.clock.now() - *at < ANNOUNCED_MAX => {}
         State::Taken(taken) if taken.backup == backup => return Ok(()), // asked once more
         State::Announced { .. } | State::Taken(_) | State::Nothing => return Err(unknown()),
     }
     // all that was queued before, so that what is acknowledged is in it
-    node.disk().settled().done().await.map_err(|error| replica::stopping(&error))?;
-    let rows_in_all = ORDER.iter().map(|space| node.disk().rows(*space)).sum();
+    backups.disk.settled().done().await.map_err(|error| replica::stopping(&error))?;
+    let rows_in_all = ORDER.iter().map(|space| backups.disk.rows(*space)).sum();
     let taken = Taken {
         backup,
-        snapshot: Some(node.disk().snapshot()),
+        snapshot: Some(backups.disk.snapshot()),
         rows_in_all,
         place: (0, None),
         last: (0, BackupPage::default()),
-        heard: node.clock().now(),
+        heard: backups.clock.now(),
     };
-    *node.backups().state() = State::Taken(taken);
-    node.backups().moved_on.notify_waiters();
-    node.spawn(forget_when_silent(node.clone(), backup));
+    *backups.state() = State::Taken(taken);
+    backups.moved_on.notify_waiters();
+    backups.tasks.spawn(forget_when_silent(backups.clone(), backup));
     Ok(())
 }
 
-async fn next_page(node: &Arc<Node>, asked: &Backup) -> Result<BackupPage, Failure> {
-    let taken = match &mut *node.backups().state() {
+async fn next_page(backups: &Backups, asked: &Backup) -> Result<BackupPage, Failure> {
+    let taken = match &mut *backups.state() {
         State::Announced { .. } if asked.page == 0 => return Ok(BackupPage::default()),
         State::Taken(taken) if taken.backup == asked.backup => {
-            taken.heard = node.clock().now();
+            taken.heard = backups.clock.now();
             taken.clone()
         }
         State::Announced { .. } | State::Taken(_) | State::Nothing => return Err(unknown()),
@@ -198,7 +211,8 @@ async fn next_page(node: &Arc<Node>, asked: &Backup) -> Result<BackupPage, Failu
     let Some(snapshot) = taken.snapshot.clone().filter(|_| asked.page == number + 1) else {
         return Err(unknown());
     };
-    let (is_busy, began) = (rebalance::is_busy(node), node.clock().now());
+    let began = backups.clock.now();
+    let is_busy = backups.activity.is_busy(began);
     let bytes_max = if is_busy { BUSY_PAGE_BYTES } else { PAGE_BYTES };
     let place = taken.place.clone();
     let gathered = tokio::task::spawn_blocking(move || gather(&*snapshot, place, bytes_max)).await;
@@ -206,16 +220,16 @@ async fn next_page(node: &Arc<Node>, asked: &Backup) -> Result<BackupPage, Failu
     let ends = place.0 == ORDER.len();
     let page = BackupPage { rows_in_all: taken.rows_in_all, ends, rows: Bytes::new() };
     let page = page.with(&rows);
-    if let State::Taken(now) = &mut *node.backups().state()
+    if let State::Taken(now) = &mut *backups.state()
         && now.backup == asked.backup
     {
-        (now.place, now.last, now.heard) = (place, (asked.page, page.clone()), node.clock().now());
+        (now.place, now.last, now.heard) = (place, (asked.page, page.clone()), backups.clock.now());
         if ends {
             now.snapshot = None;
         }
     }
     if is_busy {
-        let rest = (node.clock().now() - began) * REST_PER_PAGE;
+        let rest = (backups.clock.now() - began) * REST_PER_PAGE;
         tokio::time::sleep(rest.clamp(REST.0, REST.1)).await;
     }
     Ok(page)
@@ -251,14 +265,14 @@ fn gather(
 }
 
 /// Lets go of the snapshot when it has been told to the end, or nobody asks any more.
-async fn forget_when_silent(node: Arc<Node>, backup: u128) {
+async fn forget_when_silent(backups: Arc<Backups>, backup: u128) {
     loop {
-        let silent_from = match &*node.backups().state() {
+        let silent_from = match &*backups.state() {
             State::Taken(taken) if taken.backup == backup => taken.heard,
             State::Announced { .. } | State::Taken(_) | State::Nothing => return,
         };
-        if node.clock().now() - silent_from >= SILENT_MAX {
-            *node.backups().state() = State::Nothing;
+        if backups.clock.now() - silent_from >= SILENT_MAX {
+            *backups.state() = State::Nothing;
             return;
         }
         tokio::time::sleep_until(silent_from + SILENT_MAX).await;

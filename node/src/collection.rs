@@ -8,19 +8,19 @@
 //!   round.rs      one member leads a round, in which all owners come to hold every event under those floors, and raise theirs
 //!   member.rs     what each member does in a round
 //!   catch_up.rs   an owner that is new or has lost memory takes the floor of another
-//!   floors.rs     the floors of this node, and which states they keep out
 //!   remains.rs    what is still here, for operators
 //! ```
+//!
+//! The floors of this node, and which states they keep out, are in [`crate::replica::floors`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    ops::RangeInclusive,
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
 use atoll_antientropy::Floor;
-use atoll_ring::{MemberState, NodeId, Partition, View};
+use atoll_ring::{MemberState, NodeId, Partition};
 use atoll_transport::CallError;
 use atoll_wire::{
     Collect, CollectStep, Collected, FrameError, Lane, Reply, Request, Shard, ShardFloors,
@@ -31,12 +31,16 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::{
-    node::{Local, Node},
-    replica::fence,
+    clock::Clock,
+    cluster::Cluster,
+    coordinate::Coordinator,
+    repair::Repair,
+    replica::{LocalReplica, fence},
+    request::activity::Activity,
+    tasks::Tasks,
 };
 
 pub(crate) mod catch_up;
-pub(crate) mod floors;
 pub(crate) mod member;
 pub(crate) mod remains;
 pub(crate) mod round;
@@ -54,6 +58,15 @@ const PERIODS_UNTIL_REPORTED: u32 = 3;
 
 /// How collection stands on a node. All of it is found again after a restart.
 pub(crate) struct Collection {
+    cluster: Arc<Cluster>,
+    replica: Arc<LocalReplica>,
+    /// Deletes expired values, with ordinary replicated writes.
+    coordinator: Arc<Coordinator>,
+    /// Compares partitions with the other owners before a floor is raised.
+    repair: Arc<Repair>,
+    clock: Arc<dyn Clock>,
+    tasks: Arc<Tasks>,
+    activity: Arc<Activity>,
     /// As [`Parts::collection_period`](crate::Parts::collection_period).
     pub(crate) period: Option<Duration>,
     state: Mutex<State>,
@@ -69,7 +82,6 @@ struct State {
     round: Option<member::Participation>,
     /// What held up the last round, as its leader has said.
     obstacle: String,
-    collected: u64,
     expired: u64,
 }
 
@@ -82,31 +94,39 @@ pub(crate) struct Status {
 }
 
 impl Collection {
-    pub(crate) fn new(period: Option<Duration>) -> Self {
-        Collection { period, state: Mutex::default() }
+    pub(crate) fn new(
+        replica: Arc<LocalReplica>,
+        coordinator: Arc<Coordinator>,
+        repair: Arc<Repair>,
+        activity: Arc<Activity>,
+        period: Option<Duration>,
+    ) -> Self {
+        let cluster = replica.cluster.clone();
+        let (clock, tasks) = (cluster.clock.clone(), cluster.tasks.clone());
+        let state = Mutex::default();
+        Collection { cluster, replica, coordinator, repair, clock, tasks, activity, period, state }
     }
 
-    /// A tombstone or an obsolete record was removed. Its space is asked back when that is worth it, or the disk is full.
-    pub(crate) fn count_collected(&self, node: &Local) {
-        node.disk_space().removed();
-        self.state().collected += 1;
-    }
-
-    pub(crate) fn status(&self, node: &Local) -> Status {
+    pub(crate) fn status(&self) -> Status {
         let state = self.state();
         let oldest = state.wanted.values().map(|(_, since)| *since).min();
-        let lag = oldest.map_or(Duration::ZERO, |since| node.clock().now() - since);
+        let lag = oldest.map_or(Duration::ZERO, |since| self.clock.now() - since);
         let obstacle = match self.period {
             Some(period) if lag > period * PERIODS_UNTIL_REPORTED => {
                 let told = Some(state.obstacle.clone()).filter(|why| !why.is_empty());
-                absent(node).or(told).unwrap_or_else(|| {
-                    format!("{} leads the rounds: does it hear all members?", leader(node))
+                absent(&self.cluster).or(told).unwrap_or_else(|| {
+                    format!("{} leads the rounds: does it hear all members?", leader(&self.cluster))
                 })
             }
             Some(_) | None => String::new(),
         };
         let lag_ms = u64::try_from(lag.as_millis()).unwrap_or(u64::MAX);
-        Status { collected: state.collected, expired: state.expired, lag_ms, obstacle }
+        Status {
+            collected: self.replica.collected_count(),
+            expired: state.expired,
+            lag_ms,
+            obstacle,
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -116,21 +136,21 @@ impl Collection {
 
 /// Raises floors of this node, and has the tombstones under them removed. The caller knows that the records reflect every event
 /// under them.
-fn raise(node: &Local, floors: ShardFloors) {
-    node.collection().state().raised.extend(floors.keys().map(|shard| shard.partition));
-    node.floors().raise(floors);
+fn raise(collection: &Collection, floors: ShardFloors) {
+    collection.state().raised.extend(floors.keys().map(|shard| shard.partition));
+    collection.replica.floors.raise(floors);
 }
 
 /// The member with the lowest number.
-fn leader(node: &Local) -> NodeId {
-    node.others().into_iter().fold(node.id(), NodeId::min)
+fn leader(cluster: &Cluster) -> NodeId {
+    cluster.others().into_iter().fold(cluster.id, NodeId::min)
 }
 
 /// The members without which there is no round, in words; none if all are up.
-fn absent(node: &Local) -> Option<String> {
-    let view = node.view();
+fn absent(cluster: &Cluster) -> Option<String> {
+    let view = cluster.view();
     let is_dead = |id: &NodeId| view.member(*id).is_some_and(|it| it.state == MemberState::Dead);
-    let down = node.others().into_iter().filter(|other| !node.failure_detector().is_up(*other));
+    let down = cluster.others().into_iter().filter(|other| !cluster.failure_detector.is_up(*other));
     let (dead, down): (Vec<NodeId>, Vec<NodeId>) = down.partition(is_dead);
     let (nodes, advice) = match down.is_empty() {
         true => (dead, "must be out of the ring first (atoll ring moves)"),
@@ -138,16 +158,6 @@ fn absent(node: &Local) -> Option<String> {
     };
     let names: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
     (!names.is_empty()).then(|| format!("{} {advice}", names.join(" and ")))
-}
-
-/// Whether a node is one of the owners of a shard.
-fn owns(view: &View, node: NodeId, shard: Shard) -> bool {
-    view.owners(shard.partition).first(shard.copies).contains(node)
-}
-
-/// All shards of these partitions, for a range of a map.
-fn shards_of(first: Partition, last: Partition) -> RangeInclusive<Shard> {
-    Shard { partition: first, copies: 0 }..=Shard { partition: last, copies: u8::MAX }
 }
 
 /// A step about these shards. Floors are sent only where the step needs them.
@@ -176,16 +186,21 @@ enum NoAnswer {
 
 /// Asks a member, which may be this node. Afterwards our view is at least as new as the one that it answered with.
 async fn ask(
-    node: &Arc<Node>,
+    collection: &Arc<Collection>,
     member: NodeId,
     asked: Collect,
 ) -> Result<(Collected, ShardFloors), NoAnswer> {
-    let deadline = node.clock().now() + CALL_LIMIT;
-    let envelope = node.envelope(deadline, 0);
-    let reply = if member == node.id() {
-        member::answer(node.clone(), envelope.epoch, asked).await
+    let deadline = collection.clock.now() + CALL_LIMIT;
+    let envelope = collection.cluster.envelope(deadline, 0);
+    let reply = if member == collection.cluster.id {
+        member::answer(collection.clone(), envelope.epoch, asked).await
     } else {
-        let call = node.transport().call(member, Lane::Bulk, envelope, Request::Collect(asked));
+        let call = collection.cluster.transport.call(
+            member,
+            Lane::Bulk,
+            envelope,
+            Request::Collect(asked),
+        );
         let (epoch, reply) = match tokio::time::timeout_at(deadline, call).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(CallError::Unsendable(FrameError::TooNew { .. }))) => {
@@ -193,14 +208,16 @@ async fn ask(
             }
             Ok(Err(_)) | Err(_) => return Err(NoAnswer::Silent(member)),
         };
-        fence::catch_up(node, member, epoch, deadline).await;
-        if node.view().epoch() < epoch {
+        fence::catch_up(&collection.cluster, member, epoch, deadline).await;
+        if collection.cluster.view().epoch() < epoch {
             return Err(NoAnswer::Refused(member, RING_CHANGES.into()));
         }
         reply
     };
     match reply {
-        Reply::Collected(answer) if let Some(floors) = read_floors(node, &answer.floors) => {
+        Reply::Collected(answer)
+            if let Some(floors) = read_floors(&collection.cluster, &answer.floors) =>
+        {
             Ok((answer, floors))
         }
         Reply::Failed(failure) => Err(NoAnswer::Refused(member, failure.detail)),
@@ -209,8 +226,8 @@ async fn ask(
 }
 
 /// The floors in a message, if all are of shards that can exist in this ring.
-fn read_floors(node: &Local, tail: &Bytes) -> Option<ShardFloors> {
-    let partitions = node.view().partitions();
+fn read_floors(cluster: &Cluster, tail: &Bytes) -> Option<ShardFloors> {
+    let partitions = cluster.view().partitions();
     let exists = |shard: &Shard| {
         partitions.contains(shard.partition) && (1..=BUCKET_N_MAX).contains(&shard.copies)
     };

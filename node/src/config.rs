@@ -33,10 +33,32 @@ use atoll_transport::{
 };
 use serde::Deserialize;
 
-use crate::{
-    repair::scrub::SCRUB_PERIOD,
-    replica::{hints::HintLimits, hybrid_clock::CLOCK_BOUND},
-};
+/// How long a scrub takes unless the settings say otherwise. Disks find about one damaged sector per disk and year; two
+/// weeks keep two copies from being damaged at the same time, and cost a disk with 100 GB less than 0.1 MB/s.
+pub const SCRUB_PERIOD: Duration = Duration::from_secs(14 * 24 * 60 * 60);
+
+/// How far a node's clock may be from the others': 500 ms unless its settings say otherwise. It bounds how far a late
+/// write of a clock that is behind can lose against an earlier one. Less asks for well-kept clocks. What a round trip may explain is
+/// not held against a clock.
+pub const CLOCK_BOUND: Duration = Duration::from_millis(500);
+
+/// How much a node keeps for others, and for how long.
+#[derive(Clone, Copy, Debug)]
+pub struct HintLimits {
+    /// Bytes of hints kept for one owner. Past that a hint is refused and counted, and a fallback gives no acknowledgement.
+    /// 256 MiB by default: some minutes of writes at full speed. More lets an owner stay away longer, and takes that much
+    /// disk on every node that stands in for it.
+    pub bytes_per_owner_max: u64,
+    /// How long an owner may be away until its hints go to the key's other owners. A day by default. The owner then gets
+    /// what it missed from them.
+    pub away_max: Duration,
+}
+
+impl Default for HintLimits {
+    fn default() -> Self {
+        HintLimits { bytes_per_owner_max: 256 << 20, away_max: Duration::from_secs(24 * 60 * 60) }
+    }
+}
 
 /// The settings of one node.
 #[derive(Clone, Debug)]

@@ -1,36 +1,39 @@
 //! Cluster membership: the log that decides on changes of the ring, and the views that follow from it.
 //!
 //! Only [`MembershipLog`] knows how a change is agreed on. Everybody else sees views: immutable, one epoch after the other,
-//! on stable storage before they are spoken of (`node/views`), pulled from whoever is ahead (`catch_up`). No request for
+//! on stable storage before they are spoken of (`node/views`), pulled from whoever is ahead (`cluster/catch_up`). No request for
 //! data ever waits for the log.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
-use atoll_ring::{Command, Epoch, NodeId, Rejected, Wish};
+use atoll_ring::{Command, Entry, Epoch, NodeId, Rejected, View, Wish};
 use atoll_transport::{Boxed, Caller};
 use atoll_wire::{Effect, ErrorCode, Failure, Lane, Propose, Proposed, Reply, Request, Role};
 use bytes::Bytes;
 
-use crate::node::{Node, failed};
+use crate::{
+    clock::Clock,
+    cluster::Cluster,
+    replica::{LocalReplica, buckets::Buckets, lifecycle::Lifecycle},
+    request::failed,
+    storage::{StoreError, Write, commit::Disk},
+    tasks::Tasks,
+};
 
-pub(crate) mod authorization;
-pub(crate) mod catch_up;
-pub(crate) mod failure_detector;
 pub(crate) mod identity;
-pub(crate) mod peer_commits;
-pub(crate) mod permissions;
 pub mod raft;
 pub(crate) mod readdress;
-pub mod recovery;
 pub mod seeded;
 pub(crate) mod startup;
-pub(crate) mod view_confirmation;
 
 /// The log of membership changes, seen from one node. The third seam beside transport and store: a Raft group in a real
 /// cluster, a seeded stand-in that loses leaders and majorities in the simulator.
 pub trait MembershipLog: Send + Sync {
-    /// The node that this log serves has started. Entries are given to it by [`Node::adopt`] from now on.
-    fn attach(&self, node: &Arc<Node>);
+    /// The node that this log serves has started. Entries are given to it by [`Node::adopt`](crate::Node::adopt) from now on.
+    fn attach(&self, membership: &Arc<Membership>);
 
     /// Puts a command at the end of the log. Resolves when it is agreed on and this node's view has it.
     fn propose(&self, command: Command) -> Boxed<Result<Epoch, NotProposed>>;
@@ -46,6 +49,61 @@ pub trait MembershipLog: Send + Sync {
 
     /// Ends what runs for it. The node stops.
     fn close(&self) -> Boxed<()>;
+}
+
+/// Installs a new view in all subsystems. The node implements it, because only the node has access
+/// to all of them.
+pub(crate) trait ViewAdopter: Send + Sync {
+    /// See [`Node::adopt`](crate::Node::adopt).
+    fn adopt_view(
+        self: Arc<Self>,
+        next: View,
+        passed: Vec<Entry>,
+        riders: Vec<Write>,
+    ) -> Boxed<Result<(), StoreError>>;
+}
+
+/// The parts of a node that its [`MembershipLog`] works with.
+pub struct Membership {
+    cluster: Arc<Cluster>,
+    clock: Arc<dyn Clock>,
+    disk: Arc<Disk>,
+    tasks: Arc<Tasks>,
+    lifecycle: Arc<Lifecycle>,
+    buckets: Arc<Buckets>,
+    pub(crate) log: Arc<dyn MembershipLog>,
+    adopter: Weak<dyn ViewAdopter>,
+}
+
+impl Membership {
+    pub(crate) fn new(
+        replica: &LocalReplica,
+        log: Arc<dyn MembershipLog>,
+        adopter: Weak<dyn ViewAdopter>,
+    ) -> Self {
+        Membership {
+            cluster: replica.cluster.clone(),
+            clock: replica.clock.clone(),
+            disk: replica.disk.clone(),
+            tasks: replica.cluster.tasks.clone(),
+            lifecycle: replica.lifecycle.clone(),
+            buckets: replica.buckets.clone(),
+            log,
+            adopter,
+        }
+    }
+
+    /// Stores a view that the log has agreed on, and installs it in all subsystems.
+    async fn adopt(
+        &self,
+        next: View,
+        passed: &[Entry],
+        riders: Vec<Write>,
+    ) -> Result<(), StoreError> {
+        let adopter =
+            self.adopter.upgrade().ok_or_else(|| StoreError("the node is stopping".into()))?;
+        adopter.adopt_view(next, passed.to_vec(), riders).await
+    }
 }
 
 /// How a log stands.
@@ -80,31 +138,32 @@ pub enum NotProposed {
 
 /// Answers a proposal: puts it in the log, if this node leads. Whoever leads must see for itself who asks, so nobody asks it for others:
 /// one member that was taken over could change the ring. A node speaks of itself alone, and an operator finds the leader.
-pub(crate) async fn propose(node: Arc<Node>, caller: Caller, asked: Propose) -> Reply {
+pub(crate) async fn propose(membership: Arc<Membership>, caller: Caller, asked: Propose) -> Reply {
     let Ok(command) = postcard::from_bytes::<Command>(&asked.command) else {
         return failed(Failure::refused(ErrorCode::Malformed, "these bytes are no command"));
     };
     if !caller.holder.roles.contains(Role::Operator) && !is_of(&caller, &command) {
         if asked.hops > 0 {
             // a node of an earlier version passes on what an operator has asked of it
-            return frozen(format!("operators ask {} themselves", node.id()));
+            return frozen(format!("operators ask {} themselves", membership.cluster.id));
         }
         let detail =
             "only an operator changes the ring; a node may register, join and renew itself";
         return failed(Failure::refused(ErrorCode::NotPermitted, detail));
     }
-    match node.log().propose(command).await {
+    match membership.log.propose(command).await {
         Ok(epoch) => {
-            node.failure_detector().tell_all(); // once; whoever does not hear it now hears it with the next message
+            membership.cluster.failure_detector.tell_all(); // once; whoever does not hear it now hears it with the next message
             Reply::Proposed(Proposed { epoch: epoch.0 })
         }
         // this node speaks of itself
-        Err(NotProposed::LedBy(leader)) if caller.node == Some(node.id()) => {
-            ask_voters(&node, leader, &asked).await
+        Err(NotProposed::LedBy(leader)) if caller.node == Some(membership.cluster.id) => {
+            ask_voters(&membership.cluster, leader, &asked).await
         }
-        Err(NotProposed::LedBy(leader)) => {
-            frozen(format!("{} does not lead the membership log; ask {leader}", node.id()))
-        }
+        Err(NotProposed::LedBy(leader)) => frozen(format!(
+            "{} does not lead the membership log; ask {leader}",
+            membership.cluster.id
+        )),
         Err(NotProposed::Rejected(why)) => {
             failed(Failure::refused(ErrorCode::RingRejected, why.to_string()))
         }
@@ -114,19 +173,19 @@ pub(crate) async fn propose(node: Arc<Node>, caller: Caller, asked: Propose) -> 
 }
 
 /// Asks the voters about this node, first the one that is said to lead, until one does.
-async fn ask_voters(node: &Arc<Node>, leader: NodeId, asked: &Propose) -> Reply {
-    let view = node.view();
+async fn ask_voters(cluster: &Cluster, leader: NodeId, asked: &Propose) -> Reply {
+    let view = cluster.view();
     let others = view.voters().iter().copied().filter(|voter| *voter != leader);
     let mut heard = frozen("no voter was asked".into());
-    for voter in [leader].into_iter().chain(others).filter(|voter| *voter != node.id()) {
+    for voter in [leader].into_iter().chain(others).filter(|voter| *voter != cluster.id) {
         let (envelope, request) = (
-            node.envelope(node.clock().now() + PASSED_ON_LIMIT, 0),
+            cluster.envelope(cluster.clock.now() + PASSED_ON_LIMIT, 0),
             Request::Propose(asked.clone()),
         );
-        let call = node.transport().call(voter, Lane::Control, envelope, request);
+        let call = cluster.transport.call(voter, Lane::Control, envelope, request);
         heard = match tokio::time::timeout(PASSED_ON_LIMIT, call).await {
             Ok(Ok((epoch, reply))) => {
-                node.heard_epoch(voter, epoch);
+                cluster.heard_epoch(voter, epoch);
                 reply
             }
             Ok(Err(error)) if error.not_sent() => {
@@ -169,7 +228,7 @@ fn unknown(why: String) -> Reply {
 pub struct FixedMembers;
 
 impl MembershipLog for FixedMembers {
-    fn attach(&self, _: &Arc<Node>) {}
+    fn attach(&self, _: &Arc<Membership>) {}
 
     fn propose(&self, _: Command) -> Boxed<Result<Epoch, NotProposed>> {
         Box::pin(async { Err(NotProposed::Frozen("the members of this cluster are fixed".into())) })

@@ -1,59 +1,62 @@
 //! One node: its parts, its beginning and its end.
 //!
-//! A [`Node`] is a [`Local`], which is all that it holds and knows, and what connects it. `node/requests` says which part a request
-//! goes to, `node/status` what the node says of itself. Whoever builds one brings the parts that touch the world ([`Parts`]):
-//! transport, disk, clock. The same node runs over QUIC with a thread for its disk, and in one thread over a network in memory.
+//! A [`Node`] builds the subsystems, starts their background tasks, and passes requests
+//! (`node/requests`) and new views (`node/views`) to them. No subsystem depends on it.
+//! `node/heartbeat` pings the peers, and `node/status` collects the status report.
+//!
+//! The caller supplies everything that does I/O ([`Parts`]): transport, disk and clock. The same
+//! node runs over QUIC with a thread for its disk, or in one thread over an in-memory network.
 
 use std::{
-    collections::BTreeMap,
-    ops::Deref,
-    sync::{Arc, Mutex},
+    sync::{Arc, OnceLock, Weak},
     time::Duration,
 };
 
 use atoll_antientropy::{Actor, Secret};
-use atoll_ring::{NodeId, View};
+use atoll_ring::{NodeId, Partition, View};
 use atoll_transport::{CertificateState, Transport};
 use atoll_wire::Ack;
 use bytes::Bytes;
-use futures_util::FutureExt as _;
 use tokio::{
     sync::{Semaphore, oneshot},
-    task::AbortHandle,
     time::Instant,
 };
 
 use crate::{
+    audit::AuditLog,
     backup::Backups,
     clock::Clock,
-    collection,
-    coordinate::batch::Batches,
-    membership::{
-        MembershipLog,
-        catch_up::{self, CatchUp},
-        failure_detector, identity, startup,
+    cluster::Cluster,
+    collection::{
+        self, Collection,
+        catch_up::{self, Compare},
     },
-    rebalance::{self, rebalancer},
-    repair::{self, quarantine, scrub},
+    config::HintLimits,
+    coordinate::Coordinator,
+    membership::{Membership, MembershipLog, identity, startup},
+    rebalance::{self, Rebalance, rebalancer},
+    repair::{self, Repair, handoff, quarantine, scrub},
     replica::{
-        buckets,
-        hints::{self, HintLimits},
+        LocalReplica, buckets,
+        lifecycle::{Lifecycle, Past},
+        permissions::Permissions,
+        trees::{self, TreeName},
+    },
+    request::{
+        activity::Activity, fair_share::FairShares, hedge::Hedge, load_shedding::LoadShedder,
+        stats::RequestStats, trace::Traces,
     },
     storage::{StoreError, commit::Disk, disk_space, meta, rows},
+    strong::Strong,
+    tasks::Tasks,
+    testing::{faults::StandingFaults, faulty_store::Faults},
     threads::Scope,
 };
 
-mod local;
+mod heartbeat;
 mod requests;
 mod status;
 mod views;
-
-pub use local::Local;
-pub(crate) use requests::{Due, failed};
-
-/// Read repairs under way at the same time. Each holds the key's state until the slowest owner has answered. Past that a
-/// read answers as usual and repairs nothing; the next one may.
-pub const MENDS_MAX: usize = 256;
 
 /// What a node is made of.
 pub struct Parts {
@@ -89,47 +92,31 @@ pub struct Parts {
     pub certificate: Arc<CertificateState>,
 }
 
-/// What is known of a node's memory before it has asked anybody.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Past {
-    /// It has never run: somebody says so. Believed unless a peer remembers otherwise.
-    None,
-    /// Nothing seems to be missing. Believed unless a peer remembers more.
-    Whole,
-    /// Something is missing, and what.
-    Lost(String),
-}
-
-/// A node at work: what it holds and knows, and what connects it.
+/// A running node: its subsystems, and the state that only request routing needs.
 pub struct Node {
-    local: Local,
+    cluster: Arc<Cluster>,
+    replica: Arc<LocalReplica>,
+    permissions: Arc<Permissions>,
+    membership: Arc<Membership>,
+    strong: Arc<Strong>,
+    coordinator: Arc<Coordinator>,
+    backups: Arc<Backups>,
+    repair: Arc<Repair>,
+    collection: Arc<Collection>,
+    rebalance: Arc<Rebalance>,
+    clock: Arc<dyn Clock>,
+    tasks: Arc<Tasks>,
+    traces: Arc<Traces>,
+    request_stats: Arc<RequestStats>,
+    activity: Arc<Activity>,
+    load_shedder: Arc<LoadShedder>,
+    fair_shares: Arc<FairShares>,
     /// One view is adopted after the other.
     adopting: Semaphore,
-    catch_up: CatchUp,
-    log: Arc<dyn MembershipLog>,
-    transport: Arc<dyn Transport>,
     certificate: Arc<CertificateState>,
-    backups: Backups,
-    batches: Batches,
+    /// Set only if fault injection is allowed.
+    standing_faults: OnceLock<Arc<StandingFaults>>,
     started: Instant,
-    tasks: Mutex<Tasks>,
-}
-
-/// Whoever has a node has its local part, and can hand on that alone.
-impl Deref for Node {
-    type Target = Local;
-
-    fn deref(&self) -> &Local {
-        &self.local
-    }
-}
-
-/// What the node has started in the background. Ended with the node.
-#[derive(Default)]
-struct Tasks {
-    next: u64,
-    running: BTreeMap<u64, AbortHandle>,
-    stopped: bool,
 }
 
 impl Node {
@@ -143,26 +130,109 @@ impl Node {
     /// If the view does not know the node.
     pub async fn start(parts: Parts) -> Result<Arc<Node>, StoreError> {
         assert!(parts.view.member(parts.id).is_some(), "whoever builds a node has looked it up");
-        let local = Local::open(&parts).await?;
-        let Parts { transport, log, clock, certificate, scrub_period, .. } = parts;
-        let node = Arc::new(Node {
-            local,
-            adopting: Semaphore::new(1),
-            catch_up: CatchUp::default(),
-            log: log.clone(),
+        let Parts { id, view, secret, transport, log, disk, clock, .. } = parts;
+        let past = match (parts.past, disk.lost()) {
+            (Past::Lost(why), _) => Past::Lost(why),
+            (Past::None | Past::Whole, Some(why)) => Past::Lost(why.into()),
+            (past @ (Past::None | Past::Whole), None) => past,
+        };
+        let (began, past) = startup::begin(&disk, &view, parts.start_id, past).await?;
+
+        let tasks = Arc::new(Tasks::default());
+        let traces = Arc::new(Traces::new(id, clock.clone()));
+        let request_stats = Arc::new(RequestStats::default());
+        let hedge = Arc::new(Hedge::default());
+        let activity = Arc::new(Activity::new(clock.now()));
+
+        // Each subsystem is built from the ones before it.
+        let cluster = Arc::new(Cluster::open(
+            id,
+            view,
+            secret,
             transport,
-            certificate,
-            backups: Backups::default(),
-            batches: Batches::default(),
+            disk.clone(),
+            clock.clone(),
+            parts.clock_bound,
+            tasks.clone(),
+        )?);
+        let vote = identity::kept(&disk)?;
+        let lifecycle = Arc::new(Lifecycle::new(cluster.clone(), disk.clone(), began, past, vote));
+        let replica = Arc::new(LocalReplica::open(
+            cluster.clone(),
+            lifecycle,
+            disk.clone(),
+            traces.clone(),
+            parts.hint_limits,
+        )?);
+        let load_shedder = Arc::new(LoadShedder::new(&*clock));
+        let permissions = Arc::new(Permissions::new(replica.buckets.clone()));
+        let strong = Arc::new(Strong::new(
+            replica.clone(),
+            traces.clone(),
+            request_stats.clone(),
+            hedge.clone(),
+        ));
+        let coordinator = Arc::new(Coordinator::new(
+            replica.clone(),
+            strong.clone(),
+            permissions.clone(),
+            traces.clone(),
+            request_stats.clone(),
+            hedge,
+        ));
+        let backups =
+            Arc::new(Backups::new(id, clock.clone(), disk, tasks.clone(), activity.clone()));
+        let repair = Arc::new(Repair::new(
+            replica.clone(),
+            strong.clone(),
+            backups.clone(),
+            activity.clone(),
+        ));
+        let collection = Arc::new(Collection::new(
+            replica.clone(),
+            coordinator.clone(),
+            repair.clone(),
+            activity.clone(),
+            parts.collection_period,
+        ));
+        let rebalance = Arc::new(Rebalance::new(
+            replica.clone(),
+            collection.clone(),
+            backups.clone(),
+            log.clone(),
+            activity.clone(),
+            load_shedder.clone(),
+        ));
+        let node = Arc::new_cyclic(|node: &Weak<Node>| Node {
+            membership: Arc::new(Membership::new(&replica, log.clone(), node.clone())),
             started: clock.now(),
-            tasks: Mutex::default(),
+            cluster,
+            replica,
+            permissions,
+            strong,
+            coordinator,
+            backups,
+            repair,
+            collection,
+            rebalance,
+            clock,
+            tasks,
+            traces,
+            request_stats,
+            activity,
+            load_shedder,
+            fair_shares: Arc::default(),
+            adopting: Semaphore::new(1),
+            certificate: parts.certificate,
+            standing_faults: OnceLock::new(),
         });
-        log.attach(&node);
-        node.spawn(catch_up::follow(node.clone()));
-        node.spawn(disk_space::watch(node.clone()));
-        node.spawn(scrub::watch(node.clone(), scrub_period));
-        for other in node.others() {
-            node.spawn(failure_detector::watch(node.clone(), other));
+
+        log.attach(&node.membership);
+        node.tasks.spawn(node.clone().follow_views());
+        node.tasks.spawn(disk_space::watch(node.replica.disk_space.clone()));
+        node.tasks.spawn(scrub::watch(node.repair.clone(), parts.scrub_period));
+        for other in node.cluster.others() {
+            node.tasks.spawn(heartbeat::watch(node.clone(), other));
         }
         Ok(node)
     }
@@ -174,44 +244,51 @@ impl Node {
     /// The storage failed, the data of a cluster's only node are gone, or another process serves under its name.
     pub async fn rise(self: &Arc<Self>) -> Result<(), StoreError> {
         let (risen, outcome) = oneshot::channel();
-        let (node, past) = (self.clone(), self.past.clone());
+        let (node, past) = (self.clone(), self.replica.lifecycle.past.clone());
         // a task of the node's: whoever ends the node ends this, wherever it waits
-        self.spawn(async move {
-            let _ = risen.send(startup::rise(&node, past).await);
+        self.tasks.spawn(async move {
+            let actor = startup::rise(&node.replica, past).await;
+            let _ = risen.send(actor.and_then(|actor| node.serve_as(actor)));
         });
         outcome.await.unwrap_or_else(|_| Err(StoreError("the node is stopping".into())))
     }
 
     /// Begins to serve, under this name.
-    pub(crate) fn serve_as(self: &Arc<Self>, actor: Actor) -> Result<(), StoreError> {
-        assert!(self.actor().is_none(), "a node rises once");
-        self.go_on_as(actor)?;
-        self.confirm_view(); // there may be nobody to hear
-        for other in self.others() {
+    fn serve_as(self: &Arc<Self>, actor: Actor) -> Result<(), StoreError> {
+        assert!(self.replica.lifecycle.actor().is_none(), "a node rises once");
+        self.replica.lifecycle.go_on_as(actor)?;
+        self.cluster.confirm_view(); // there may be nobody to hear
+        for other in self.cluster.others() {
             self.care_for(other);
         }
-        for gone in self.hints.targets().into_iter().filter(|to| self.view().member(*to).is_none())
+        for gone in
+            self.replica.hints.targets().into_iter().filter(|to| self.view().member(*to).is_none())
         {
-            self.spawn_in(Scope::Shared, hints::deliver(self.clone(), gone));
+            self.tasks.spawn_in(Scope::Shared, handoff::deliver(self.repair.clone(), gone));
         }
-        self.spawn(rebalancer::watch(self.clone()));
-        self.spawn(identity::watch(self.clone()));
-        self.spawn(repair::trees::grow(self.clone()));
-        self.spawn(quarantine::watch(self.clone()));
-        self.spawn(rebalance::copy::watch(self.clone()));
-        self.spawn(rebalance::clean::watch(self.clone()));
-        self.spawn(buckets::purge::watch(self.clone()));
-        if let Some(period) = self.collection().period {
-            self.spawn(collection::sweep::watch(self.clone(), period));
-            self.spawn(collection::round::lead(self.clone(), period));
+        self.tasks.spawn(rebalancer::watch(self.rebalance.clone()));
+        self.tasks.spawn(identity::watch(self.membership.clone()));
+        self.tasks.spawn(trees::grow(self.replica.clone()));
+        self.tasks.spawn(quarantine::watch(self.replica.clone()));
+        self.tasks.spawn(rebalance::copy::watch(self.rebalance.clone()));
+        self.tasks.spawn(rebalance::clean::watch(self.rebalance.clone()));
+        self.tasks.spawn(buckets::purge::watch(self.replica.clone(), self.activity.clone()));
+        if let Some(period) = self.collection.period {
+            self.tasks.spawn(collection::sweep::watch(self.collection.clone(), period));
+            self.tasks.spawn(collection::round::lead(self.collection.clone(), period));
         }
         Ok(())
     }
 
     /// Begins to bring a member what it misses. Ends by itself when it is a member no longer.
     fn care_for(self: &Arc<Self>, other: NodeId) {
-        self.spawn_in(Scope::Shared, hints::deliver(self.clone(), other));
-        self.spawn(repair::exchange::compare_with(self.clone(), other));
+        self.tasks.spawn_in(Scope::Shared, handoff::deliver(self.repair.clone(), other));
+        let collection = self.collection.clone();
+        let catch_up = move |doubted| {
+            let collection = collection.clone();
+            async move { catch_up::with(&collection, other, &doubted, Compare::IfBehind).await }
+        };
+        self.tasks.spawn(repair::exchange::compare_with(self.repair.clone(), other, catch_up));
     }
 
     /// Stops in order: ends what runs in the background, notes that nothing is missing, and makes no event after that.
@@ -221,65 +298,60 @@ impl Node {
     pub async fn stop(&self) -> Result<(), StoreError> {
         self.halt();
         let write = meta::write(Bytes::from_static(rows::CLEAN), b"1");
-        let settled = self.disk.write(vec![write], Ack::Durable);
-        self.disk.close(); // before the await: an event made after the note would not be covered by it
+        let settled = self.replica.disk.write(vec![write], Ack::Durable);
+        self.replica.disk.close(); // before the await: an event made after the note would not be covered by it
         settled.done().await
     }
 
     /// Ends what runs in the background, and no more: what a crash does.
     pub fn halt(&self) {
-        let mut tasks = self.tasks.lock().expect("no panic holds it");
-        tasks.stopped = true;
-        for task in std::mem::take(&mut tasks.running).into_values() {
-            task.abort();
-        }
-        self.batches.end();
+        self.tasks.abort_all();
+        self.cluster.halt();
     }
 
-    pub(crate) fn log(&self) -> &Arc<dyn MembershipLog> {
-        &self.log
+    /// Returns this node's ID.
+    pub fn id(&self) -> NodeId {
+        self.cluster.id
     }
 
-    pub(crate) fn transport(&self) -> &Arc<dyn Transport> {
-        &self.transport
+    /// Returns the current view.
+    pub fn view(&self) -> Arc<View> {
+        self.cluster.view()
     }
 
-    pub(crate) fn batches(&self) -> &Batches {
-        &self.batches
+    /// Returns the store.
+    pub fn disk(&self) -> &Arc<Disk> {
+        &self.replica.disk
     }
 
-    pub(crate) fn backups(&self) -> &Backups {
-        &self.backups
+    /// Whether every other member has said what it remembers of this node, so that no more can turn out to be missing.
+    pub fn was_told_by_all(&self) -> bool {
+        self.cluster.was_told_by_all()
+    }
+
+    /// Notes what operators do, and who is refused, from now on.
+    pub fn audit_in(&self, log: AuditLog) {
+        self.permissions.audit_in(log);
+    }
+
+    /// The root of the tree of a partition's buckets with so many copies; none if this node does not keep it. For tests: it
+    /// must be what the digests on the disk say.
+    pub fn root(&self, partition: Partition, n: u8) -> Option<u64> {
+        self.replica.trees.root(TreeName { partition, n })
+    }
+
+    /// It may be broken on purpose, by whoever may command that. For the node's life.
+    pub fn allow_faults(&self, standing: Arc<StandingFaults>) {
+        let _ = self.standing_faults.set(standing);
+    }
+
+    /// Waits at some steps of moves when it is commanded to.
+    pub fn obey(&self, faults: Arc<Faults>) {
+        self.rebalance.obey(faults);
     }
 
     /// Begins no comparisons with other owners until told otherwise. For tests that look at hints or reads alone.
     pub fn hold_exchange(&self, held: bool) {
         self.repair.hold(held);
-    }
-
-    /// Runs something in the background, until it ends or the node does. Each of its steps has the whole node to itself.
-    pub(crate) fn spawn(self: &Arc<Self>, work: impl Future<Output = ()> + Send + 'static) {
-        self.spawn_in(Scope::Node, work);
-    }
-
-    /// The same for work that needs less, and may run beside other work.
-    pub(crate) fn spawn_in(
-        self: &Arc<Self>,
-        scope: Scope,
-        work: impl Future<Output = ()> + Send + 'static,
-    ) {
-        let mut tasks = self.tasks.lock().expect("no panic holds it");
-        if tasks.stopped {
-            return;
-        }
-        let number = tasks.next;
-        tasks.next += 1;
-        let node = Arc::downgrade(self);
-        let task = tokio::spawn(scope.around(work).map(move |()| {
-            if let Some(node) = node.upgrade() {
-                node.tasks.lock().expect("no panic holds it").running.remove(&number);
-            }
-        }));
-        tasks.running.insert(number, task.abort_handle());
     }
 }

@@ -26,11 +26,15 @@ use atoll_wire::{MoveReport, MovesReport};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::{
-    node::{Local, Node},
-    testing::{
-        faulty_store::{Faults, Step},
-        mutation::{self, Mutation},
-    },
+    backup::Backups,
+    clock::Clock,
+    cluster::Cluster,
+    collection::Collection,
+    membership::MembershipLog,
+    mutation::{self, Mutation},
+    replica::LocalReplica,
+    request::{activity::Activity, load_shedding::LoadShedder},
+    testing::faulty_store::{Faults, Step},
 };
 
 pub(crate) mod clean;
@@ -70,6 +74,16 @@ const HELD_FOR: Duration = Duration::from_millis(50);
 
 /// What a node knows of moves.
 pub(crate) struct Rebalance {
+    cluster: Arc<Cluster>,
+    replica: Arc<LocalReplica>,
+    /// Fetches the floors of a partition after it is copied.
+    collection: Arc<Collection>,
+    /// Delays the removal of stray rows while a backup starts.
+    backups: Arc<Backups>,
+    log: Arc<dyn MembershipLog>,
+    clock: Arc<dyn Clock>,
+    activity: Arc<Activity>,
+    load_shedder: Arc<LoadShedder>,
     state: Mutex<State>,
     places: Semaphore,
     pages: Semaphore,
@@ -85,10 +99,6 @@ struct State {
     copied: BTreeMap<Partition, Epoch>,
     /// Who took the seat that this node had.
     successors: BTreeMap<Partition, NodeId>,
-    /// About how many rows there are of partitions that this node does not own.
-    strays: BTreeMap<Partition, u64>,
-    /// The epoch for which they were last looked for.
-    surveyed: Option<Epoch>,
     /// Why voters that are wanted could not be had, from whoever keeps them (`membership/steward`).
     voters_wait: String,
 }
@@ -104,29 +114,16 @@ struct Book {
     waits_for: Option<NodeId>,
 }
 
-impl Default for Rebalance {
-    fn default() -> Self {
-        Rebalance {
-            state: Mutex::default(),
-            places: Semaphore::new(PARTITIONS_AT_ONCE),
-            pages: Semaphore::new(PAGES_AT_ONCE as usize),
-            sent: Semaphore::new(SENT_AT_ONCE as usize),
-            faults: OnceLock::new(),
-        }
-    }
-}
-
 /// How the moves go that this node takes part in.
-pub(crate) fn report(node: &Node) -> MovesReport {
-    let log = node.log().standing();
-    let view = node.view();
-    let moves = node.rebalance();
-    moves.follow(&view, node.id());
-    let state = moves.state();
+pub(crate) fn report(rebalance: &Rebalance) -> MovesReport {
+    let log = rebalance.log.standing();
+    let view = rebalance.cluster.view();
+    rebalance.follow(&view, rebalance.cluster.id);
+    let state = rebalance.state();
     let of = |(partition, book): (&Partition, &Book)| {
         let total = match book.joins {
             true => book.total(),
-            false => node.repair().trees.keys(*partition),
+            false => rebalance.replica.trees.keys(*partition),
         };
         MoveReport {
             partition: partition.0,
@@ -140,24 +137,44 @@ pub(crate) fn report(node: &Node) -> MovesReport {
     };
     let rows: Vec<MoveReport> = state.books.iter().map(of).collect();
     // as long as nobody has looked there may be one
-    let unknown = u64::from(state.surveyed != Some(view.epoch()));
+    let strays = rebalance.replica.strays();
+    let unknown = u64::from(strays.surveyed != Some(view.epoch()));
     MovesReport {
         leader: log.leader.map(|leader| leader.0),
         voters_reachable: log.voters_reachable,
         frozen: log.frozen,
         voters_wait: if log.leads { state.voters_wait.clone() } else { String::new() },
-        strays: state.strays.values().sum::<u64>() + unknown,
-        hints: node.hints().total(),
+        strays: strays.counts.values().sum::<u64>() + unknown,
+        hints: rebalance.replica.hints.total(),
         ..MovesReport::default()
     }
     .with(&rows)
 }
 
 impl Rebalance {
-    /// Whether there may be rows of a partition that this node does not own under the view of this epoch.
-    pub(crate) fn may_have_strays(&self, partition: Partition, epoch: Epoch) -> bool {
-        let state = self.state();
-        state.surveyed != Some(epoch) || state.strays.contains_key(&partition)
+    pub(crate) fn new(
+        replica: Arc<LocalReplica>,
+        collection: Arc<Collection>,
+        backups: Arc<Backups>,
+        log: Arc<dyn MembershipLog>,
+        activity: Arc<Activity>,
+        load_shedder: Arc<LoadShedder>,
+    ) -> Self {
+        Rebalance {
+            cluster: replica.cluster.clone(),
+            clock: replica.clock.clone(),
+            replica,
+            collection,
+            backups,
+            log,
+            activity,
+            load_shedder,
+            state: Mutex::default(),
+            places: Semaphore::new(PARTITIONS_AT_ONCE),
+            pages: Semaphore::new(PAGES_AT_ONCE as usize),
+            sent: Semaphore::new(SENT_AT_ONCE as usize),
+            faults: OnceLock::new(),
+        }
     }
 
     /// Some steps wait on command from now on.
@@ -217,13 +234,13 @@ impl Rebalance {
     }
 
     /// A turn to ask for a page and to join it.
-    async fn page(&self, node: &Local) -> SemaphorePermit<'_> {
-        turn(node, &self.pages, PAGES_AT_ONCE).await
+    async fn page(&self) -> SemaphorePermit<'_> {
+        turn(self, &self.pages, PAGES_AT_ONCE).await
     }
 
     /// A turn to make a page for somebody.
-    async fn sends(&self, node: &Local) -> SemaphorePermit<'_> {
-        turn(node, &self.sent, SENT_AT_ONCE).await
+    async fn sends(&self) -> SemaphorePermit<'_> {
+        turn(self, &self.sent, SENT_AT_ONCE).await
     }
 
     /// Voters that are wanted could not be had, and why; empty = no others are wanted.
@@ -259,24 +276,24 @@ impl Book {
 }
 
 /// One of some turns; while clients are served, all of them.
-async fn turn<'a>(node: &Local, turns: &'a Semaphore, all: u32) -> SemaphorePermit<'a> {
-    let wanted = if is_busy(node) { all } else { 1 };
+async fn turn<'a>(rebalance: &Rebalance, turns: &'a Semaphore, all: u32) -> SemaphorePermit<'a> {
+    let wanted = if is_busy(rebalance) { all } else { 1 };
     turns.acquire_many(wanted).await.expect("it is never closed")
 }
 
 /// Whether clients have been served lately.
-pub(crate) fn is_busy(node: &Local) -> bool {
-    node.repair().is_busy(node.clock().now())
+pub(crate) fn is_busy(rebalance: &Rebalance) -> bool {
+    rebalance.activity.is_busy(rebalance.clock.now())
 }
 
 /// Lets others run; while clients are served, for several times as long as the work took, and longer the longer whoever is
 /// ready to run has to wait for it. If the node can hardly keep up with them, as long as ever.
-async fn rest(node: &Local, worked: Duration) {
-    let ready = node.clock().now();
+async fn rest(rebalance: &Rebalance, worked: Duration) {
+    let ready = rebalance.clock.now();
     tokio::task::yield_now().await; // behind all who are ready
-    if is_busy(node) {
-        let waited = node.clock().now() - ready;
-        let rest = match node.load_shedder().keeps_up() {
+    if is_busy(rebalance) {
+        let waited = rebalance.clock.now() - ready;
+        let rest = match rebalance.load_shedder.keeps_up() {
             true => worked * REST_PER_WORK + waited * REST_PER_WAIT,
             false => REST_MAX,
         };

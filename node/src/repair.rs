@@ -1,6 +1,6 @@
 //! Merkle anti-entropy: owners find and mend what they hold differently, without anybody reading it.
 //!
-//! Every node keeps a tree per partition it owns ([`trees`]). Pings carry the sum of the roots that two nodes share, so
+//! Every node keeps a tree per partition it owns ([`crate::replica::trees`]). Pings carry the sum of the roots that two nodes share, so
 //! equality costs nothing. When the sums differ one of the two begins a comparison ([`exchange`]): it descends to the keys
 //! that differ, waits until what was merely on its way has arrived, and mends the rest in both directions ([`mend`]). The
 //! other one answers ([`answer`]).
@@ -14,12 +14,11 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc, Mutex, MutexGuard,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
-use atoll_antientropy::Secret;
 use atoll_ring::{Epoch, NodeId, Partition, View};
 use atoll_wire::{PartitionRepair, RepairReport, RepairStarted, Roots};
 use tokio::{
@@ -28,23 +27,22 @@ use tokio::{
 };
 
 use crate::{
-    membership::identity,
-    node::Local,
-    replica::buckets::Buckets,
-    storage::{StoreError, commit::Disk},
-    strong,
+    backup::Backups,
+    clock::Clock,
+    cluster::Cluster,
+    replica::{LocalReplica, strong::forgotten, trees::TreeName},
+    request::activity::Activity,
+    storage::StoreError,
+    strong::Strong,
 };
 
 pub(crate) mod answer;
-pub(crate) mod doubt;
 pub(crate) mod dump;
 pub(crate) mod exchange;
+pub(crate) mod handoff;
 mod mend;
 pub(crate) mod quarantine;
 pub(crate) mod scrub;
-pub(crate) mod trees;
-
-use trees::{TreeName, Trees};
 
 /// Comparisons that one node leads at the same time. Each takes about a second for waiting alone, and every partition is
 /// to be compared with every other owner within 12 s, so a node needs several once it has more than eight peers.
@@ -62,16 +60,18 @@ const CONFIRM_AFTER: Duration = Duration::from_secs(9);
 /// How long a difference is left alone while there are hints to be delivered: they bring the same, cheaper.
 const HINTS_FIRST: Duration = Duration::from_secs(8);
 
-/// How long after a client's request the node counts as busy.
-const BUSY_FOR: Duration = Duration::from_secs(1);
-
-/// What a node knows of repair.
+/// The state of anti-entropy and scrubbing, and the handles that all repair tasks use.
 pub(crate) struct Repair {
-    pub(crate) trees: Trees,
-    me: NodeId,
+    cluster: Arc<Cluster>,
+    replica: Arc<LocalReplica>,
+    /// Finishes interrupted Paxos rounds that a comparison finds.
+    strong: Arc<Strong>,
+    /// Delays the removal of delivered hints while a backup starts.
+    backups: Arc<Backups>,
+    clock: Arc<dyn Clock>,
+    activity: Arc<Activity>,
+    pub(crate) scrubbed: scrub::Scrubbed,
     started: Instant,
-    /// Milliseconds after the start at which a client's request last arrived, plus one; 0 = none yet.
-    served_ms: AtomicU64,
     state: Mutex<State>,
     /// Something was heard or asked that may be a reason to begin, or the view has changed.
     changed: Notify,
@@ -143,27 +143,27 @@ fn bit(partition: Partition) -> u64 {
 }
 
 impl Repair {
-    /// Makes the trees.
-    pub(crate) fn open(
-        disk: Arc<Disk>,
-        buckets: Arc<Buckets>,
-        secret: &Secret,
-        view: &View,
-        me: NodeId,
-        now: Instant,
-    ) -> Result<Self, StoreError> {
-        let trees = Trees::open(disk, buckets, secret, view, me)?;
-        let peers = trees.peers().into_iter().map(|peer| (peer, Peer::default())).collect();
-        Ok(Repair {
-            trees,
-            me,
-            started: now,
-            served_ms: AtomicU64::new(0),
+    pub(crate) fn new(
+        replica: Arc<LocalReplica>,
+        strong: Arc<Strong>,
+        backups: Arc<Backups>,
+        activity: Arc<Activity>,
+    ) -> Self {
+        let peers = replica.trees.peers().into_iter().map(|peer| (peer, Peer::default())).collect();
+        Repair {
+            cluster: replica.cluster.clone(),
+            clock: replica.clock.clone(),
+            started: replica.clock.now(),
+            replica,
+            strong,
+            backups,
+            activity,
+            scrubbed: scrub::Scrubbed::default(),
             state: Mutex::new(State { peers, ..State::default() }),
             changed: Notify::new(),
             rounds: Semaphore::new(ROUNDS_MAX),
             held: AtomicBool::new(false),
-        })
+        }
     }
 
     /// Partitions have other owners from now on. What is newly shared was never compared.
@@ -171,19 +171,19 @@ impl Repair {
         let mut state = self.state();
         for (peer, known) in &mut state.peers {
             if let Some(at) = known.all_agreed.take() {
-                for tree in self.trees.shared(*peer).iter() {
+                for tree in self.replica.trees.shared(*peer).iter() {
                     let agreed = known.agreed.entry(*tree).or_insert(at);
                     *agreed = at.max(*agreed);
                 }
             }
             known.differs_since = None;
         }
-        self.trees.follow(view, self.me)?;
-        let peers = self.trees.peers();
+        self.replica.trees.follow(view, self.cluster.id)?;
+        let peers = self.replica.trees.peers();
         state.peers.retain(|peer, _| peers.contains(peer));
         for peer in peers {
             let known = state.peers.entry(peer).or_default();
-            let shared = self.trees.shared(peer);
+            let shared = self.replica.trees.shared(peer);
             known.agreed.retain(|tree, _| shared.binary_search(tree).is_ok());
         }
         drop(state);
@@ -192,10 +192,11 @@ impl Repair {
     }
 
     /// What a ping to this peer, or the answer to one, says. A node that does not serve yet may be in doubt before long.
-    pub(crate) fn roots(&self, node: &Local, peer: NodeId) -> Roots {
-        let vouched = node.actor().is_some() && !node.doubt().covers_any_partition();
-        let forgotten = strong::forgotten(node).fold(0, |all, partition| all | bit(partition));
-        Roots { sum: self.trees.sum(peer), vouched, forgotten }
+    pub(crate) fn roots(&self, peer: NodeId) -> Roots {
+        let vouched =
+            self.replica.lifecycle.actor().is_some() && !self.replica.doubt.covers_any_partition();
+        let forgotten = forgotten(&self.replica).fold(0, |all, partition| all | bit(partition));
+        Roots { sum: self.replica.trees.sum(peer), vouched, forgotten }
     }
 
     /// Whether a peer may say what was agreed on about strong keys of a partition.
@@ -211,14 +212,14 @@ impl Repair {
     }
 
     /// A peer has said what it holds.
-    pub(crate) fn heard(&self, node: &Local, peer: NodeId, theirs: Roots, epoch: Epoch) {
-        let ours = self.roots(node, peer);
-        let now = node.clock().now();
+    pub(crate) fn heard(&self, peer: NodeId, theirs: Roots, epoch: Epoch) {
+        let ours = self.roots(peer);
+        let now = self.clock.now();
         let mut state = self.state();
         let Some(known) = state.peers.get_mut(&peer) else { return };
         known.forgotten = theirs.forgotten;
         known.in_doubt = !theirs.vouched; // whichever view it has: a node that lost memory makes a new one
-        if epoch != node.view().epoch() {
+        if epoch != self.cluster.view().epoch() {
             return; // not of the same partitions
         }
         if ours.sum != theirs.sum {
@@ -229,10 +230,12 @@ impl Repair {
             if ours.vouched && theirs.vouched {
                 known.all_agreed = Some(now);
             }
-            if theirs.vouched && identity::has_vote(node) {
-                let shared = self.trees.shared(peer);
+            if theirs.vouched && self.replica.lifecycle.has_vote() {
+                let shared = self.replica.trees.shared(peer);
                 let shared = shared.iter().map(|tree| tree.partition);
-                node.doubt().heard(shared.filter(|at| theirs.forgotten & bit(*at) == 0), peer);
+                self.replica
+                    .doubt
+                    .heard(shared.filter(|at| theirs.forgotten & bit(*at) == 0), peer);
             }
         }
         drop(state);
@@ -240,14 +243,8 @@ impl Repair {
     }
 
     /// These trees were equal to a peer's at this time. Says nothing if either may have forgotten something.
-    fn agree(
-        &self,
-        node: &Local,
-        peer: NodeId,
-        trees: impl IntoIterator<Item = TreeName>,
-        at: Instant,
-    ) {
-        if node.doubt().covers_any_partition() {
+    fn agree(&self, peer: NodeId, trees: impl IntoIterator<Item = TreeName>, at: Instant) {
+        if self.replica.doubt.covers_any_partition() {
             return;
         }
         let mut state = self.state();
@@ -258,15 +255,15 @@ impl Repair {
     }
 
     /// Waits until it is our turn to compare with a peer.
-    async fn time_to_begin(&self, node: &Local, peer: NodeId) {
+    async fn time_to_begin(&self, peer: NodeId) {
         loop {
             let changed = self.changed.notified();
             tokio::pin!(changed);
             changed.as_mut().enable(); // before looking, or a change in between would be missed
-            if node.view().member(peer).is_none() {
+            if self.cluster.view().member(peer).is_none() {
                 return;
             }
-            match self.begin(node, peer) {
+            match self.begin(peer) {
                 Begin::Now => return,
                 Begin::At(at) => {
                     tokio::select! { biased;
@@ -279,15 +276,15 @@ impl Repair {
         }
     }
 
-    fn begin(&self, node: &Local, peer: NodeId) -> Begin {
-        if self.held.load(Ordering::Relaxed) || !node.failure_detector().is_up(peer) {
+    fn begin(&self, peer: NodeId) -> Begin {
+        if self.held.load(Ordering::Relaxed) || !self.cluster.failure_detector.is_up(peer) {
             return Begin::Whenever; // it will be heard again when it is up
         }
-        let (we_doubt, owed) = match node.doubt().covers_any_partition() {
-            true => (true, !node.doubt().to_compare_with(peer).is_empty()),
+        let (we_doubt, owed) = match self.replica.doubt.covers_any_partition() {
+            true => (true, !self.replica.doubt.to_compare_with(peer).is_empty()),
             false => (false, false),
         };
-        let now = node.clock().now();
+        let now = self.clock.now();
         let state = self.state();
         let Some(known) = state.peers.get(&peer) else { return Begin::Whenever };
         if known.asked {
@@ -299,9 +296,9 @@ impl Repair {
             let ours = match (we_doubt, known.in_doubt) {
                 (true, false) => true,
                 (false, true) => false,
-                (true, true) | (false, false) => self.me < peer,
+                (true, true) | (false, false) => self.cluster.id < peer,
             };
-            let hints = node.hints().count(peer) > 0;
+            let hints = self.replica.hints.count(peer) > 0;
             let agreed = known.all_agreed.unwrap_or(self.started);
             let oldest = self.oldest(known, peer).unwrap_or(agreed);
             match (ours, hints) {
@@ -320,7 +317,7 @@ impl Repair {
 
     /// Since when a peer and we have not known everything shared to be equal; none = never.
     fn oldest(&self, known: &Peer, peer: NodeId) -> Option<Instant> {
-        let shared = self.trees.shared(peer);
+        let shared = self.replica.trees.shared(peer);
         shared.iter().map(|tree| known.agreed(*tree)).min().flatten()
     }
 
@@ -347,7 +344,7 @@ impl Repair {
         let mut partitions = std::collections::BTreeSet::new();
         let mut state = self.state();
         for (peer, known) in &mut state.peers {
-            let shared = self.trees.shared(*peer);
+            let shared = self.replica.trees.shared(*peer);
             let wanted: Vec<Partition> = shared
                 .iter()
                 .map(|tree| tree.partition)
@@ -362,22 +359,25 @@ impl Repair {
     }
 
     /// How repair stands, partition by partition.
-    pub(crate) fn report(&self, node: &Local) -> RepairReport {
-        let now = node.clock().now();
-        let view = node.view();
+    pub(crate) fn report(&self) -> RepairReport {
+        let now = self.clock.now();
+        let view = self.cluster.view();
         let state = self.state();
         let of = |partition: Partition| {
             let book = state.books.get(&partition).copied().unwrap_or_default();
             PartitionRepair {
                 partition: partition.0,
                 agreed_ms_ago: self.agreed_ms_ago(&state, partition, now),
-                in_doubt: node.doubt().covers_any_of(partition, node.buckets().any_strong()),
+                in_doubt: self
+                    .replica
+                    .doubt
+                    .covers_any_of(partition, self.replica.buckets.any_strong()),
                 keys_repaired: book.keys_repaired,
                 bytes: book.bytes,
                 backlog: book.backlog,
             }
         };
-        let is_mine = |partition: &Partition| view.owners(*partition).contains(self.me);
+        let is_mine = |partition: &Partition| view.owners(*partition).contains(self.cluster.id);
         let mine = view.partitions().all().filter(is_mine);
         RepairReport::of(&mine.map(of).collect::<Vec<_>>())
     }
@@ -386,7 +386,7 @@ impl Repair {
     /// is shared is always equal.
     fn agreed_ms_ago(&self, state: &State, partition: Partition, now: Instant) -> u64 {
         let of = |(peer, known): (&NodeId, &Peer)| {
-            let shared = self.trees.shared_of(*peer, partition);
+            let shared = self.replica.trees.shared_of(*peer, partition);
             shared.iter().map(|tree| ms_ago(known.agreed(*tree), now)).max().unwrap_or(0)
         };
         state.peers.iter().map(of).max().unwrap_or(0)
@@ -399,24 +399,10 @@ impl Repair {
 
     /// Milliseconds since the partition that was compared least lately was equal with all its owners; `u64::MAX` = there is
     /// one that was not since the start.
-    pub(crate) fn compared_ms_ago(&self, node: &Local) -> u64 {
-        let (now, state) = (node.clock().now(), self.state());
+    pub(crate) fn compared_ms_ago(&self) -> u64 {
+        let (now, state) = (self.clock.now(), self.state());
         let of = |(peer, known): (&NodeId, &Peer)| ms_ago(self.oldest(known, *peer), now);
         state.peers.iter().map(of).max().unwrap_or(0)
-    }
-
-    /// A client's request has arrived, here or at another coordinator.
-    pub(crate) fn served(&self, now: Instant) {
-        let ms = now.saturating_duration_since(self.started).as_millis();
-        self.served_ms.store(u64::try_from(ms).unwrap_or(u64::MAX - 1) + 1, Ordering::Relaxed);
-    }
-
-    /// Whether clients have been served lately.
-    pub(crate) fn is_busy(&self, now: Instant) -> bool {
-        match self.served_ms.load(Ordering::Relaxed) {
-            0 => false,
-            ms => now < self.started + Duration::from_millis(ms - 1) + BUSY_FOR,
-        }
     }
 
     /// Begins no more comparisons, until told otherwise. For tests that look at hints or reads alone.

@@ -11,12 +11,22 @@
 
 pub(crate) mod batch;
 pub(crate) mod buckets;
+pub(crate) mod doubt;
 pub(crate) mod fence;
+pub(crate) mod floors;
 pub(crate) mod hints;
-pub(crate) mod hybrid_clock;
 pub(crate) mod leases;
+pub(crate) mod lifecycle;
+pub(crate) mod permissions;
+pub(crate) mod place;
+pub(crate) mod strays;
+pub(crate) mod strong;
+pub(crate) mod trees;
 
-use std::sync::Arc;
+use std::sync::{
+    Arc, Mutex, MutexGuard,
+    atomic::{AtomicU64, Ordering},
+};
 
 use atoll_antientropy::{Actor, CausalPart, Digest, Dot, Floor, Kind, Replica, State};
 use atoll_paxos::Ballot;
@@ -24,26 +34,173 @@ use atoll_ring::{Epoch, NodeId, Partition, Token};
 use atoll_transport::Answer;
 use atoll_wire::{
     Ack, BucketId, Deed, Doubt, Envelope, ErrorCode, Failure, Fetch, Fetched, Replicate,
-    Replicated, Reply,
+    Replicated, Reply, Role,
 };
 use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::{
-    collection::floors::{self, KeyFloor},
-    membership::startup,
-    node::{Due, Local, Node, failed},
+    clock::Clock,
+    cluster::Cluster,
+    config::HintLimits,
+    mutation::{self, Mutation},
+    request::{Due, failed, trace::Traces},
     storage::{
         Space, StoreError, Write,
         causal_cache::Outline,
-        commit::Ticket,
+        commit::{Disk, Ticket},
+        disk_space::DiskSpace,
         record::{Note, Record, Sealed},
         rows,
         summary::Summary,
     },
-    strong::{self, Kept, owner},
-    testing::mutation::{self, Mutation},
 };
+
+use buckets::Buckets;
+use floors::{Floors, KeyFloor};
+use hints::Hints;
+use lifecycle::Lifecycle;
+use strays::Strays;
+use strong::{Kept, owner, steps::Steps, watches::Watches};
+use trees::Trees;
+
+/// The data that this node stores, and the indexes that must change together with it.
+pub(crate) struct LocalReplica {
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) disk: Arc<Disk>,
+    pub(crate) traces: Arc<Traces>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) disk_space: Arc<DiskSpace>,
+    pub(crate) buckets: Arc<Buckets>,
+    pub(crate) trees: Trees,
+    pub(crate) doubt: doubt::Doubt,
+    pub(crate) hints: Hints,
+    pub(crate) floors: Floors,
+    pub(crate) steps: Steps,
+    pub(crate) watches: Watches,
+    strays: Mutex<Strays>,
+    corrupt: AtomicU64,
+    collected: AtomicU64,
+}
+
+impl LocalReplica {
+    /// Loads the buckets, hints and floors from the disk, and builds the Merkle trees.
+    pub(crate) fn open(
+        cluster: Arc<Cluster>,
+        lifecycle: Arc<Lifecycle>,
+        disk: Arc<Disk>,
+        traces: Arc<Traces>,
+        hint_limits: HintLimits,
+    ) -> Result<Self, StoreError> {
+        let (id, view, clock) = (cluster.id, cluster.view(), cluster.clock.clone());
+        let buckets = Arc::new(Buckets::open(disk.clone(), view.bucket_n())?);
+        Ok(LocalReplica {
+            trees: Trees::open(disk.clone(), buckets.clone(), &cluster.secret, &view, id)?,
+            disk_space: Arc::new(DiskSpace::of(disk.clone())),
+            doubt: doubt::Doubt::open(disk.clone(), clock.now())?,
+            hints: Hints::open(disk.clone(), hint_limits)?,
+            floors: Floors::open(disk.clone(), &view, id)?,
+            steps: Steps::open(&disk)?,
+            watches: Watches::default(),
+            strays: Mutex::default(),
+            corrupt: AtomicU64::new(0),
+            collected: AtomicU64::new(0),
+            cluster,
+            clock,
+            disk,
+            traces,
+            lifecycle,
+            buckets,
+        })
+    }
+
+    /// Whether a change may be made here: the storage works, and there is room.
+    ///
+    /// # Errors
+    /// The refusal; nothing was done.
+    pub(crate) fn takes_writes(&self) -> Result<(), Failure> {
+        self.disk
+            .takes_writes()
+            .map_err(|error| Failure::refused(ErrorCode::Stopping, error.to_string()))?;
+        self.disk_space.check()
+    }
+
+    /// The same for a change, or a state, of which is known whether it only takes something away. That goes on from the reserve:
+    /// else a full disk could never be emptied.
+    ///
+    /// # Errors
+    /// As [`takes_writes`](LocalReplica::takes_writes).
+    pub(crate) fn takes_change(&self, only_removes: bool) -> Result<(), Failure> {
+        match self.takes_writes() {
+            Err(failure) if failure.code == ErrorCode::ReadOnly && only_removes => {
+                self.disk_space.removed();
+                Ok(())
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// What the values of a bucket are; none for a bucket that this node has not heard of.
+    pub(crate) fn kind_of(&self, bucket: BucketId) -> Option<Kind> {
+        self.buckets.known(bucket).map(|entry| entry.definition.kind)
+    }
+
+    /// A state of a key of this bucket, as another node has sent it; none if the bytes are anything else.
+    pub(crate) fn decoded(&self, bucket: BucketId, state: &Bytes) -> Option<State> {
+        let decoded = State::decode(state).ok()?;
+        (Some(decoded.kind()) == self.kind_of(bucket)).then_some(decoded)
+    }
+
+    /// What an owner holds by its answer to a fetch; none if that is no state of a key of this bucket.
+    pub(crate) fn fetched(&self, bucket: BucketId, fetched: &Fetched) -> Option<Replica> {
+        let state = match fetched.known {
+            true => self.decoded(bucket, &fetched.state)?,
+            false => State::unknown(self.kind_of(bucket)?),
+        };
+        Some(Replica { state, floor: fetched.floor.clone() })
+    }
+
+    /// Whether this node knows the bucket, and as much of the ring as whoever has planned a request about a key.
+    pub(crate) fn knows_enough(&self, envelope: &Envelope, owner: NodeId, key: &[u8]) -> bool {
+        !self.buckets.is_unheard_of(envelope.bucket) && !self.is_behind(envelope, owner, key)
+    }
+
+    /// Whether another node has planned with a view that may know more of this key: one that is newer than ours, when as far
+    /// as we know we do not own the key, or whoever we shall stand in for does not. An owner need not know the newest view to
+    /// give or take a state, but for one of a strong key.
+    pub(crate) fn is_behind(&self, envelope: &Envelope, owner: NodeId, key: &[u8]) -> bool {
+        let (view, bucket) = (self.cluster.view(), envelope.bucket);
+        envelope.role == Role::Node && envelope.epoch > view.epoch() && {
+            let partition = view.partition(Token::of(&bucket.0, key));
+            strong::is_strong(self, bucket) || !fence::keeps_as(self, owner, partition, bucket)
+        }
+    }
+
+    pub(crate) fn strays(&self) -> MutexGuard<'_, Strays> {
+        self.strays.lock().expect("no panic holds it")
+    }
+
+    pub(crate) fn count_corrupt(&self) {
+        self.corrupt.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns the number of corrupt records found since the start.
+    pub(crate) fn corrupt_count(&self) -> u64 {
+        self.corrupt.load(Ordering::Relaxed)
+    }
+
+    /// A tombstone or an obsolete record was removed. Its space is asked back when that is worth it, or the disk is full.
+    pub(crate) fn count_collected(&self) {
+        self.disk_space.removed();
+        self.collected.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns the number of tombstones and obsolete records removed since the start.
+    pub(crate) fn collected_count(&self) -> u64 {
+        self.collected.load(Ordering::Relaxed)
+    }
+}
 
 /// What a node's own copy of a key is.
 #[expect(
@@ -60,37 +217,41 @@ pub(crate) enum Own {
 }
 
 /// The own copy, if there is one. A damaged record is set aside, and is a missing one from then on; that it may once have
-/// been more is said by [`crate::repair::doubt::Doubt::covers`].
-pub(crate) fn read(node: &Local, row: &Bytes) -> Result<Option<Record>, StoreError> {
-    let value = node.disk().get(Space::Data, row)?;
+/// been more is said by [`crate::replica::doubt::Doubt::covers`].
+pub(crate) fn read(replica: &LocalReplica, row: &Bytes) -> Result<Option<Record>, StoreError> {
+    let value = replica.disk.get(Space::Data, row)?;
     match Own::of(row, value.clone()) {
-        Own::Missing if node.disk().get(Space::Digests, row)?.is_none() => Ok(None),
+        Own::Missing if replica.disk.get(Space::Digests, row)?.is_none() => Ok(None),
         Own::Known(record) => Ok(Some(record)),
         // a record of which something is said and that is not there was lost, and that is damage too
         Own::Missing | Own::Corrupt => {
-            set_aside(node, row, value.unwrap_or_default())?;
+            set_aside(replica, row, value.unwrap_or_default())?;
             Ok(None)
         }
     }
 }
 
 /// A record is damaged: it is kept for whoever wants to look at it, its key is in doubt, and the tree forgets it.
-pub(crate) fn set_aside(node: &Local, row: &Bytes, damaged: Bytes) -> Result<(), StoreError> {
-    node.count_corrupt();
-    let view = node.view();
+pub(crate) fn set_aside(
+    replica: &LocalReplica,
+    row: &Bytes,
+    damaged: Bytes,
+) -> Result<(), StoreError> {
+    replica.count_corrupt();
+    let view = replica.cluster.view();
     let owners = match rows::partition_of_data(row) {
         Some(partition) => view.living(view.owners(partition)),
         None => Vec::new(),
     };
-    let others = owners.into_iter().filter(|owner| *owner != node.id()).collect();
+    let others = owners.into_iter().filter(|owner| *owner != replica.cluster.id).collect();
     tracing::warn!(row = %row.escape_ascii(), "a record is damaged; it is set aside and fetched anew");
-    let before = node.repair().trees.summary(row)?;
-    node.repair().trees.update(row, before, None);
-    node.doubt().quarantine(row, damaged, others, node.clock().now(), |is_tracked| {
-        node.floors().note_damage(rows::partition_of_data(row).filter(|_| !is_tracked));
+    let before = replica.trees.summary(row)?;
+    replica.trees.update(row, before, None);
+    replica.doubt.quarantine(row, damaged, others, replica.clock.now(), |is_tracked| {
+        replica.floors.note_damage(rows::partition_of_data(row).filter(|_| !is_tracked));
     });
-    if strong::is_strong(node, buckets::of_row(row)) {
-        owner::forget_promise(node, row);
+    if strong::is_strong(replica, buckets::of_row(row)) {
+        owner::forget_promise(replica, row);
     }
     Ok(())
 }
@@ -114,63 +275,63 @@ impl From<Record> for Before {
 
 /// The own copy before a change. It is read only if its causal part, as far as that is in memory, is not enough.
 pub(crate) fn before(
-    node: &Local,
+    replica: &LocalReplica,
     row: &Bytes,
     enough: impl FnOnce(CausalPart) -> Option<State>,
 ) -> Result<Option<Before>, StoreError> {
-    if let Some(Outline { note, part, summary, bytes }) = node.disk().outline(row)
+    if let Some(Outline { note, part, summary, bytes }) = replica.disk.outline(row)
         && let Some(state) = enough(part)
     {
         return Ok(Some(Before { note, state, summary, bytes }));
     }
-    Ok(read(node, row)?.map(Before::from))
+    Ok(read(replica, row)?.map(Before::from))
 }
 
 /// What this node can say of a key to this peer, or to a client.
 pub(crate) fn known(
-    node: &Local,
+    replica: &LocalReplica,
     row: &Bytes,
     peer: Option<NodeId>,
 ) -> Result<(Known, Doubt), StoreError> {
-    let known = match read(node, row)? {
+    let known = match read(replica, row)? {
         Some(record) => Known::State(record),
-        None if node.doubt().covers_key(row) => Known::Corrupt,
+        None if replica.doubt.covers_key(row) => Known::Corrupt,
         None if mutation::is_on(Mutation::EmptyIsTruth) => return Ok((Known::Nothing, Doubt::No)),
         None => Known::Nothing,
     };
-    Ok((known, doubt(node, row, peer)))
+    Ok((known, doubt(replica, row, peer)))
 }
 
 /// What this node can say to a peer that holds a state with this digest.
 fn compared(
-    node: &Local,
+    replica: &LocalReplica,
     row: &Bytes,
     peer: Option<NodeId>,
     theirs: Digest,
 ) -> Result<(Known, Doubt), StoreError> {
-    if node.disk().digest(row) == Some(theirs) {
-        return Ok((Known::Same, doubt(node, row, peer)));
+    if replica.disk.digest(row) == Some(theirs) {
+        return Ok((Known::Same, doubt(replica, row, peer)));
     }
-    let (known, doubt) = known(node, row, peer)?;
+    let (known, doubt) = known(replica, row, peer)?;
     let Known::State(record) = &known else { return Ok((known, doubt)) };
     let (summary, note) = (record.summary(), record.note.as_ref());
     let outline = Outline::of(note, &record.state, summary, record.bytes.len());
-    node.disk().keep_outline(row, outline); // whoever compares this key again need not read it
+    replica.disk.keep_outline(row, outline); // whoever compares this key again need not read it
     Ok((if summary.digest == theirs { Known::Same } else { known }, doubt))
 }
 
 /// Whether this node may once have known more of a key.
-pub(crate) fn doubt(node: &Local, row: &Bytes, peer: Option<NodeId>) -> Doubt {
+pub(crate) fn doubt(replica: &LocalReplica, row: &Bytes, peer: Option<NodeId>) -> Doubt {
     match () {
-        () if node.doubt().covers_key(row) => Doubt::Damaged,
+        () if replica.doubt.covers_key(row) => Doubt::Damaged,
         () if mutation::is_on(Mutation::VoteAsBefore)
-            && strong::is_strong(node, buckets::of_row(row)) =>
+            && strong::is_strong(replica, buckets::of_row(row)) =>
         {
             Doubt::No
         }
-        () if node.doubt().covers(row) => Doubt::Forgetful,
-        () if strong::has_no_word(node, row) => Doubt::Forgetful,
-        () if startup::must_hear(node, peer) => Doubt::Unheard,
+        () if replica.doubt.covers(row) => Doubt::Forgetful,
+        () if strong::has_no_word(replica, row) => Doubt::Forgetful,
+        () if replica.lifecycle.must_hear(peer) => Doubt::Unheard,
         () => Doubt::No,
     }
 }
@@ -195,53 +356,54 @@ impl Own {
 }
 
 /// The row of a key on this node, and the partition that it lies in.
-pub(crate) fn row_of(node: &Local, bucket: BucketId, key: &[u8]) -> (Partition, Bytes) {
+pub(crate) fn row_of(cluster: &Cluster, bucket: BucketId, key: &[u8]) -> (Partition, Bytes) {
     let token = Token::of(&bucket.0, key);
-    let partition = node.view().partition(token);
+    let partition = cluster.view().partition(token);
     (partition, rows::data(partition, token, bucket, key))
 }
 
 /// Answers a fetch.
 pub(crate) fn fetch(
-    node: &Arc<Node>,
+    replica: &Arc<LocalReplica>,
     peer: Option<NodeId>,
     envelope: &Envelope,
     fetch: &Fetch,
     due: Due,
 ) -> Answer {
-    if let Err(failure) = node.buckets().living(envelope.bucket) {
+    if let Err(failure) = replica.buckets.living(envelope.bucket) {
         return Answer::Now(failed(failure));
     }
-    let (partition, row) = row_of(node, envelope.bucket, &fetch.key);
+    let (partition, row) = row_of(&replica.cluster, envelope.bucket, &fetch.key);
     let planned = envelope.epoch;
-    let refused = fence::of_others(node, partition, planned).and_then(|()| match fetch.hints {
-        true => Ok(()),
-        false => fence::owners_only(node, partition, envelope.bucket),
-    });
-    let refused = refused.and_then(|()| match strong::is_strong(node, envelope.bucket) {
-        true => fence::not_ahead(node, planned),
+    let refused =
+        fence::of_others(&replica.cluster, partition, planned).and_then(|()| match fetch.hints {
+            true => Ok(()),
+            false => fence::owners_only(replica, partition, envelope.bucket),
+        });
+    let refused = refused.and_then(|()| match strong::is_strong(replica, envelope.bucket) {
+        true => fence::not_ahead(&replica.cluster, planned),
         false => Ok(()),
     });
     if let Err(failure) = refused {
         return Answer::Now(failed(failure));
     }
-    let promised = fetch.ballot.map(|ballot| owner::promise(node, &row, ballot));
+    let promised = fetch.ballot.map(|ballot| owner::promise(replica, &row, ballot));
     let outbid = match promised.transpose() {
         Ok(Some(Err(promised))) => Some(promised),
         Ok(Some(Ok(_)) | None) => None, // whoever asks for a promise waits for the disk
         Err(failure) => return Answer::Now(failed(failure)),
     };
     let known = match (fetch.hints, fetch.held) {
-        (true, _) => hints_of(node, envelope.bucket, &fetch.key).map(|known| (known, Doubt::No)),
-        (false, Some(held)) => compared(node, &row, peer, Digest(held)),
-        (false, None) => known(node, &row, peer),
+        (true, _) => hints_of(replica, envelope.bucket, &fetch.key).map(|known| (known, Doubt::No)),
+        (false, Some(held)) => compared(replica, &row, peer, Digest(held)),
+        (false, None) => known(replica, &row, peer),
     };
-    node.note(due, Deed::OwnCopyRead);
+    replica.traces.note(due, Deed::OwnCopyRead);
     let found = |known, doubt, state: Bytes| {
         let length = u32::try_from(state.len()).unwrap_or(u32::MAX);
         let is_longer = fetch.bytes_max > 0 && length > fetch.bytes_max;
         let (longer, state) = if is_longer { (length, Bytes::new()) } else { (0, state) };
-        let floor = if fetch.hints { Floor::NONE } else { KeyFloor::of(node, &row).held };
+        let floor = if fetch.hints { Floor::NONE } else { KeyFloor::of(replica, &row).held };
         Fetched { known, doubt, trace: None, longer, same: false, promised: outbid, floor, state }
     };
     let reply = match known {
@@ -250,18 +412,19 @@ pub(crate) fn fetch(
         Ok((Known::Same, doubt)) => {
             Reply::Fetched(Fetched { same: true, ..found(true, doubt, Bytes::new()) })
         }
-        Ok((Known::Corrupt, _)) => failed(corrupt(node)),
+        Ok((Known::Corrupt, _)) => failed(corrupt(&replica.cluster)),
         Err(error) => failed(stopping(&error)),
     };
     if !fetch.durable {
         return Answer::Now(reply);
     }
-    let settled = node.disk().settled(); // what was read may lie in the queue only
-    let node = node.clone();
+    let settled = replica.disk.settled(); // what was read may lie in the queue only
+    let replica = replica.clone();
     Answer::Later(Box::pin(async move {
         let outcome = settled.done().await.map_err(|error| stopping(&error));
-        node.note(due, Deed::Fsynced);
-        match outcome.and_then(|()| still_asked(&node, partition, planned, due.deadline)) {
+        replica.traces.note(due, Deed::Fsynced);
+        match outcome.and_then(|()| still_asked(&replica.cluster, partition, planned, due.deadline))
+        {
             Ok(()) => reply,
             Err(failure) => failed(failure),
         }
@@ -280,13 +443,17 @@ pub(crate) enum Known {
 }
 
 /// What this node knows of a key as a fallback: its hints for all owners, joined.
-pub(crate) fn hints_of(node: &Local, bucket: BucketId, key: &[u8]) -> Result<Known, StoreError> {
-    let (partition, row) = row_of(node, bucket, key);
-    let view = node.view();
+pub(crate) fn hints_of(
+    replica: &LocalReplica,
+    bucket: BucketId,
+    key: &[u8],
+) -> Result<Known, StoreError> {
+    let (partition, row) = row_of(&replica.cluster, bucket, key);
+    let view = replica.cluster.view();
     let mut joined: Option<State> = None;
     let owners = view.owners(partition);
-    for owner in owners.first(node.buckets().copies(bucket)).all() {
-        match node.hints().read(owner, &row)? {
+    for owner in owners.first(replica.buckets.copies(bucket)).all() {
+        match replica.hints.read(owner, &row)? {
             Own::Missing => {}
             Own::Known(Record { state: hint, .. }) => match &mut joined {
                 Some(joined) => joined.join(hint),
@@ -306,30 +473,30 @@ pub(crate) fn hints_of(node: &Local, bucket: BucketId, key: &[u8]) -> Result<Kno
 
 /// Whether an answer is of use still. The node may have slept, through the request's time or through a change of the ring.
 fn still_asked(
-    node: &Local,
+    cluster: &Cluster,
     partition: Partition,
     planned: Epoch,
     deadline: Instant,
 ) -> Result<(), Failure> {
-    if node.clock().now() > deadline {
+    if cluster.clock.now() > deadline {
         return Err(late());
     }
     // no matter what was done: it counts only in the plan that it was asked in
     let unknown = |stale| Failure { effect: atoll_wire::Effect::Unknown, ..stale };
-    fence::of_others(node, partition, planned).map_err(unknown)
+    fence::of_others(cluster, partition, planned).map_err(unknown)
 }
 
 /// Answers a replicate, when the state is as safe as was asked.
 pub(crate) async fn replicate(
-    node: Arc<Node>,
-    envelope: Envelope,
-    replicate: Replicate,
+    replica: &LocalReplica,
+    envelope: &Envelope,
+    replicate: &Replicate,
     due: Due,
 ) -> Reply {
-    match take_in(&node, &envelope, &replicate, due) {
+    match take_in(replica, envelope, replicate, due) {
         Ok((taken, ticket)) => {
             let written = tokio::time::timeout_at(due.deadline, ticket.done()).await;
-            taken.confirmed(&node, written.ok())
+            taken.confirmed(replica, written.ok())
         }
         Err(failure) => failed(failure),
     }
@@ -349,27 +516,27 @@ pub(crate) struct TakenIn {
 
 /// Takes in what a replicate brings. The ticket is good when it is as safe as was asked.
 fn take_in(
-    node: &Local,
+    replica: &LocalReplica,
     envelope: &Envelope,
     replicate: &Replicate,
     due: Due,
 ) -> Result<(TakenIn, Ticket), Failure> {
-    if node.disk().is_full() {
+    if replica.disk.is_full() {
         return Err(overloaded());
     }
-    let incoming = node.decoded(envelope.bucket, &replicate.state).ok_or_else(|| {
+    let incoming = replica.decoded(envelope.bucket, &replicate.state).ok_or_else(|| {
         let detail = "these bytes are no state of a key of this bucket";
         Failure::refused(ErrorCode::Malformed, detail)
     })?;
-    let (partition, row) = row_of(node, envelope.bucket, &replicate.key);
+    let (partition, row) = row_of(&replica.cluster, envelope.bucket, &replicate.key);
     let planned = envelope.epoch;
-    fence::of_others(node, partition, planned)?;
+    fence::of_others(&replica.cluster, partition, planned)?;
     let is_strong = incoming.kind() == Kind::Strong;
     if is_strong {
-        fence::not_ahead(node, planned)?;
+        fence::not_ahead(&replica.cluster, planned)?;
     }
     if let Some((by, incarnation, counter)) = replicate.event {
-        refuse_fenced(node, &row, &Dot { actor: Actor::new(by, incarnation), counter })?;
+        refuse_fenced(replica, &row, &Dot { actor: Actor::new(by, incarnation), counter })?;
     }
     let (mut outbid, mut counts) = (None, true);
     let ticket = match replicate.hint_for.map(NodeId) {
@@ -378,37 +545,37 @@ fn take_in(
             return Err(Failure::refused(ErrorCode::Malformed, detail));
         }
         None if is_strong => {
-            let taken = owner::accept(node, &row, Kept(incoming), replicate.ack)?;
-            counts = owner::may_vote(node, &row, None); // only now has its record been looked at
+            let taken = owner::accept(replica, &row, Kept(incoming), replicate.ack)?;
+            counts = owner::may_vote(replica, &row, None); // only now has its record been looked at
             match taken {
                 owner::Taken::In(ticket) => ticket,
                 owner::Taken::Outbid(promised) => {
                     outbid = Some(promised);
-                    node.disk().all_queued(replicate.ack) // no crash may take back what was promised
+                    replica.disk.all_queued(replicate.ack) // no crash may take back what was promised
                 }
             }
         }
         None => {
             let incoming = Replica { state: incoming, floor: replicate.floor.clone() };
-            join(node, &row, incoming, replicate.ack)?
+            join(replica, &row, incoming, replicate.ack)?
         }
         Some(owner) => {
-            fence::owned_by(node, owner, partition, envelope.bucket, planned)?;
-            fence::stays(node)?;
-            stand_in(node, &row, &incoming, owner)?
+            fence::owned_by(replica, owner, partition, envelope.bucket, planned)?;
+            fence::stays(&replica.cluster)?;
+            stand_in(replica, &row, &incoming, owner)?
         }
     };
-    node.note(due, Deed::Joined);
+    replica.traces.note(due, Deed::Joined);
     Ok((TakenIn { partition, planned, ack: replicate.ack, due, outbid, counts }, ticket))
 }
 
 /// Refuses a change that a round of tombstone collection has passed over. An acknowledgement would be for a value that the floor
 /// makes obsolete.
-fn refuse_fenced(node: &Local, row: &Bytes, event: &Dot) -> Result<(), Failure> {
-    if !floors::is_fenced(node, row, event) {
+fn refuse_fenced(replica: &LocalReplica, row: &Bytes, event: &Dot) -> Result<(), Failure> {
+    if !floors::is_fenced(replica, row, event) {
         return Ok(());
     }
-    match read(node, row).map_err(|error| stopping(&error))? {
+    match read(replica, row).map_err(|error| stopping(&error))? {
         Some(own) if own.state.context().contains(event) => Ok(()),
         Some(_) | None => {
             let detail = format!("the change {event} has arrived after a round of collection");
@@ -419,12 +586,12 @@ fn refuse_fenced(node: &Local, row: &Bytes, event: &Dot) -> Result<(), Failure> 
 
 impl TakenIn {
     /// The answer when the disk has it, or has failed; with none time was over before.
-    fn confirmed(self, node: &Local, written: Option<Result<(), StoreError>>) -> Reply {
+    fn confirmed(self, replica: &LocalReplica, written: Option<Result<(), StoreError>>) -> Reply {
         let TakenIn { partition, planned, ack, due, outbid, counts } = self;
         let outcome = match written {
             Some(Ok(())) => {
-                node.note(due, reached(ack));
-                still_asked(node, partition, planned, due.deadline)
+                replica.traces.note(due, reached(ack));
+                still_asked(&replica.cluster, partition, planned, due.deadline)
             }
             Some(Err(error)) => Err(stopping(&error)),
             None => Err(late()),
@@ -432,7 +599,7 @@ impl TakenIn {
         match outcome {
             Ok(()) => {
                 let durable = ack == Ack::Durable && outbid.is_none();
-                let may_be_outdated = !counts || node.may_be_outdated();
+                let may_be_outdated = !counts || replica.lifecycle.may_be_outdated();
                 Reply::Replicated(Replicated {
                     durable,
                     trace: None,
@@ -455,38 +622,47 @@ pub(crate) fn reached(asked: Ack) -> Deed {
 
 /// A fallback's part: keeps the state as a hint for an owner. It counts in an acknowledgement, so past the bound it is
 /// refused rather than dropped.
-fn stand_in(node: &Local, row: &Bytes, incoming: &State, owner: NodeId) -> Result<Ticket, Failure> {
-    node.buckets().living(buckets::of_row(row))?;
-    node.takes_change(incoming.is_tombstone())?; // a hint takes room like any write
-    let kept = node.hints().keep(owner, row, incoming);
-    kept.map_err(|error| stopping(&error))?.ok_or_else(|| hints_full(node, owner))
+fn stand_in(
+    replica: &LocalReplica,
+    row: &Bytes,
+    incoming: &State,
+    owner: NodeId,
+) -> Result<Ticket, Failure> {
+    replica.buckets.living(buckets::of_row(row))?;
+    replica.takes_change(incoming.is_tombstone())?; // a hint takes room like any write
+    let kept = replica.hints.keep(owner, row, incoming);
+    kept.map_err(|error| stopping(&error))?.ok_or_else(|| hints_full(&replica.cluster, owner))
 }
 
 /// Joins a state into the own copy, on a node that owns the partition. The ticket is good when the result, or the equal copy
 /// that was there, is as safe as asked.
 pub(crate) fn join(
-    node: &Local,
+    replica: &LocalReplica,
     row: &Bytes,
     incoming: Replica,
     ack: Ack,
 ) -> Result<Ticket, Failure> {
-    join_under(node, row, incoming, ack, KeyFloor::of)
+    join_under(replica, row, incoming, ack, KeyFloor::of)
 }
 
 /// The same for a damaged record, with what its other owners hold. No floor of ours stands against that.
-pub(crate) fn restore(node: &Local, row: &Bytes, incoming: Replica) -> Result<Ticket, Failure> {
-    join_under(node, row, incoming, Ack::Durable, |_, _| KeyFloor::default())
+pub(crate) fn restore(
+    replica: &LocalReplica,
+    row: &Bytes,
+    incoming: Replica,
+) -> Result<Ticket, Failure> {
+    join_under(replica, row, incoming, Ack::Durable, |_, _| KeyFloor::default())
 }
 
 fn join_under(
-    node: &Local,
+    replica: &LocalReplica,
     row: &Bytes,
     incoming: Replica,
     ack: Ack,
-    floor_of: fn(&Local, &Bytes) -> KeyFloor,
+    floor_of: fn(&LocalReplica, &Bytes) -> KeyFloor,
 ) -> Result<Ticket, Failure> {
     if incoming.state.kind() == Kind::Strong {
-        return match owner::accept(node, row, Kept(incoming.state), ack)? {
+        return match owner::accept(replica, row, Kept(incoming.state), ack)? {
             owner::Taken::In(ticket) => Ok(ticket),
             owner::Taken::Outbid(_) => {
                 Err(Failure::refused(ErrorCode::StaleView, "more was promised"))
@@ -495,26 +671,26 @@ fn join_under(
     }
     let partition = rows::partition_of_data(row).expect("whoever names a row names its partition");
     let bucket = buckets::of_row(row);
-    node.buckets().living(bucket)?; // what was dropped is never brought back by who has not heard
-    fence::owners_only(node, partition, bucket)?;
-    let floor = floor_of(node, row);
+    replica.buckets.living(bucket)?; // what was dropped is never brought back by who has not heard
+    fence::owners_only(replica, partition, bucket)?;
+    let floor = floor_of(replica, row);
     if !floor.is_irrelevant_to(&incoming) {
-        let own = read(node, row).map_err(|error| stopping(&error))?;
-        return join_across_floors(node, row, own, &floor_of(node, row), incoming, ack);
+        let own = read(replica, row).map_err(|error| stopping(&error))?;
+        return join_across_floors(replica, row, own, &floor_of(replica, row), incoming, ack);
     }
     let incoming = incoming.state;
     let only_removes = incoming.is_tombstone();
-    let own = before(node, row, |part| part.for_join(&incoming)).and_then(|own| match own {
+    let own = before(replica, row, |part| part.for_join(&incoming)).and_then(|own| match own {
         // whoever hears that it is here may drop its copy: so the record has to be read
-        Some(own) if own.state.covers(&incoming) => Ok(read(node, row)?.map(Before::from)),
+        Some(own) if own.state.covers(&incoming) => Ok(read(replica, row)?.map(Before::from)),
         own => Ok(own),
     });
     let (note, before, state) = match own.map_err(|error| stopping(&error))? {
-        None if floor.held.stands_for(&incoming) => return Ok(node.disk().all_queued(ack)),
+        None if floor.held.stands_for(&incoming) => return Ok(replica.disk.all_queued(ack)),
         None => (None, None, incoming),
         Some(Before { note, state: mut own, summary, .. }) => {
             if own.covers(&incoming) {
-                return Ok(node.disk().all_queued(ack));
+                return Ok(replica.disk.all_queued(ack));
             }
             let newest = |state: &State| state.context().iter().map(|known| known.hi).max();
             match mutation::is_on(Mutation::NewerClockWins) {
@@ -525,13 +701,13 @@ fn join_under(
             (note, Some(summary), own)
         }
     };
-    node.takes_change(only_removes)?;
-    Ok(store(node, row, note.as_ref(), before, &state, ack))
+    replica.takes_change(only_removes)?;
+    Ok(store(replica, row, note.as_ref(), before, &state, ack))
 }
 
 /// The rare join in which one side may hold obsolete values. It may leave nothing of the record.
 fn join_across_floors(
-    node: &Local,
+    replica: &LocalReplica,
     row: &Bytes,
     own: Option<Record>,
     floor: &KeyFloor,
@@ -544,30 +720,30 @@ fn join_across_floors(
     };
     let joined = floor.join(own.clone(), incoming)?.state;
     if floor.held.stands_for(&joined) {
-        remove(node, row).map_err(|error| stopping(&error))?;
+        remove(replica, row).map_err(|error| stopping(&error))?;
         if before.is_some() {
-            node.collection().count_collected(node);
+            replica.count_collected();
         }
     } else if joined != own {
-        node.takes_change(joined.is_tombstone())?;
-        return Ok(store(node, row, note.as_ref(), before, &joined, ack));
+        replica.takes_change(joined.is_tombstone())?;
+        return Ok(store(replica, row, note.as_ref(), before, &joined, ack));
     }
-    Ok(node.disk().all_queued(ack))
+    Ok(replica.disk.all_queued(ack))
 }
 
 /// Takes a record from the disk and out of its tree, if there is one.
-pub(crate) fn remove(node: &Local, row: &Bytes) -> Result<(), StoreError> {
-    let before = node.repair().trees.summary(row)?;
-    node.repair().trees.update(row, before, None);
+pub(crate) fn remove(replica: &LocalReplica, row: &Bytes) -> Result<(), StoreError> {
+    let before = replica.trees.summary(row)?;
+    replica.trees.update(row, before, None);
     let gone = |space| Write { space, row: row.clone(), value: None };
-    drop(node.disk().write(vec![gone(Space::Data), gone(Space::Digests)], Ack::Written));
+    drop(replica.disk.write(vec![gone(Space::Data), gone(Space::Digests)], Ack::Written));
     Ok(())
 }
 
 /// Queues a record in place of one of which this was said, and what is said of the new one; the tree hears it now, when
 /// reads see it.
 pub(crate) fn store(
-    node: &Local,
+    replica: &LocalReplica,
     row: &Bytes,
     note: Option<&Note>,
     before: Option<Summary>,
@@ -576,18 +752,18 @@ pub(crate) fn store(
 ) -> Ticket {
     let Sealed { value, summary: after, bytes } = Record::of(row, note, state);
     let record = Write { space: Space::Data, row: row.clone(), value: Some(value) };
-    node.repair().trees.update(row, before, Some(after));
-    let ticket = node.disk().write(vec![record, after.write(row)], ack);
-    node.disk().keep_outline(row, Outline::of(note, state, after, bytes));
+    replica.trees.update(row, before, Some(after));
+    let ticket = replica.disk.write(vec![record, after.write(row)], ack);
+    replica.disk.keep_outline(row, Outline::of(note, state, after, bytes));
     ticket
 }
 
-pub(crate) fn corrupt(node: &Local) -> Failure {
+pub(crate) fn corrupt(cluster: &Cluster) -> Failure {
     Failure::refused(
         ErrorCode::Corrupt,
         format!(
             "{}'s record of this key is damaged; it fetches the key from its other owners",
-            node.id()
+            cluster.id
         ),
     )
 }
@@ -597,8 +773,8 @@ pub(crate) fn overloaded() -> Failure {
     Failure { retry_after_ms: 100, ..Failure::refused(ErrorCode::Overloaded, detail) }
 }
 
-pub(crate) fn hints_full(node: &Local, owner: NodeId) -> Failure {
-    let detail = format!("{} may keep no more hints for {owner} until it is back", node.id());
+pub(crate) fn hints_full(cluster: &Cluster, owner: NodeId) -> Failure {
+    let detail = format!("{} may keep no more hints for {owner} until it is back", cluster.id);
     Failure::refused(ErrorCode::HintsFull, detail)
 }
 

@@ -31,7 +31,8 @@ use crate::{
         raft::RaftLog,
         readdress::{self, Asked},
     },
-    node::{Node, Parts, Past},
+    node::{Node, Parts},
+    replica::lifecycle::Past,
     storage::{
         Space, Store, StoreError,
         commit::Disk,
@@ -45,6 +46,8 @@ use crate::{
     },
     threads::{self, Scope},
 };
+
+pub(crate) mod recovery;
 
 /// Why a node did not start, or had to stop.
 #[derive(Debug, thiserror::Error)]

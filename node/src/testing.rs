@@ -1,7 +1,6 @@
-//! Everything that exists to break a node on purpose: fault injection for running nodes and tests, and mutations for the simulator.
+//! Fault injection for running nodes and tests. The deliberate bugs for the simulator are in
+//! [`crate::mutation`].
 
 pub mod damage;
 pub mod faults;
 pub mod faulty_store;
-pub mod mutation;
-pub mod short_paths;

@@ -9,11 +9,11 @@ use std::{collections::BTreeSet, sync::Arc};
 use atoll_ring::{NodeId, Partition};
 use atoll_wire::{CollectStep, ShardFloors, limits::ROUND_PARTITIONS_MAX};
 
-use super::{NoAnswer, ask, owns, raise, step};
+use super::{Collection, NoAnswer, ask, raise, step};
 use crate::{
-    node::Node,
+    mutation::{self, Mutation},
     repair::exchange,
-    testing::mutation::{self, Mutation},
+    replica::floors::owns,
 };
 
 /// Which partitions are compared.
@@ -27,18 +27,18 @@ pub(crate) enum Compare {
 
 /// Takes the floors that `peer` has in these partitions. Gives the partitions for which that is done, on stable storage.
 pub(crate) async fn with(
-    node: &Arc<Node>,
+    collection: &Arc<Collection>,
     peer: NodeId,
     partitions: &BTreeSet<Partition>,
     compare: Compare,
 ) -> BTreeSet<Partition> {
-    if node.collection().period.is_none() {
+    if collection.period.is_none() {
         return partitions.clone();
     }
     let all: Vec<Partition> = partitions.iter().copied().collect();
     let mut done = BTreeSet::new();
     for some in all.chunk_by(|a, b| a.0 / ROUND_PARTITIONS_MAX == b.0 / ROUND_PARTITIONS_MAX) {
-        match catch_up(node, peer, some, compare).await {
+        match catch_up(collection, peer, some, compare).await {
             Ok(partitions) => done.extend(partitions),
             Err(NoAnswer::OlderVersion(_)) if compare == Compare::IfBehind => done.extend(some),
             Err(why) => tracing::debug!(%why, "floors could not be taken"),
@@ -49,22 +49,23 @@ pub(crate) async fn with(
 
 /// The same for some partitions in order, whose floors fit into one message.
 async fn catch_up(
-    node: &Arc<Node>,
+    collection: &Arc<Collection>,
     peer: NodeId,
     partitions: &[Partition],
     compare: Compare,
 ) -> Result<BTreeSet<Partition>, NoAnswer> {
-    let (view, continuity) = (node.view(), node.floors().continuity(node));
+    let (view, continuity) =
+        (collection.cluster.view(), collection.replica.floors.continuity(&collection.replica));
     let range = (partitions[0].0, partitions[partitions.len() - 1].0);
     let question = step(CollectStep::Floors, 0, range, &ShardFloors::new());
-    let (before, mut higher) = ask(node, peer, question.clone()).await?;
+    let (before, mut higher) = ask(collection, peer, question.clone()).await?;
     higher.retain(|shard, floor| {
         partitions.binary_search(&shard.partition).is_ok()
-            && [node.id(), peer].iter().all(|owner| owns(&view, *owner, *shard))
-            && !node.floors().of(*shard).covers(floor)
+            && [collection.cluster.id, peer].iter().all(|owner| owns(&view, *owner, *shard))
+            && !collection.replica.floors.of(*shard).covers(floor)
     });
     if mutation::is_on(Mutation::FloorFirst) {
-        raise(node, std::mem::take(&mut higher));
+        raise(collection, std::mem::take(&mut higher));
     }
     let all: BTreeSet<Partition> = partitions.iter().copied().collect();
     let to_compare = match compare {
@@ -75,15 +76,18 @@ async fn catch_up(
     if to_compare.is_empty() {
         return Ok(done);
     }
-    let _awaited = node.floors().await_floors(higher.clone());
-    let mut compared = exchange::compare_fully(node, peer, &to_compare).await;
-    let (after, _) = ask(node, peer, question).await?;
+    let _awaited = collection.replica.floors.await_floors(higher.clone());
+    let mut compared = exchange::compare_fully(&collection.repair, peer, &to_compare).await;
+    let (after, _) = ask(collection, peer, question).await?;
     // a record that either side has lost or handed over meanwhile would pass for deleted
-    if (after.continuity, node.floors().continuity(node)) == (before.continuity, continuity) {
-        compared.retain(|partition| node.view().last_changed(*partition) <= view.epoch());
+    if (after.continuity, collection.replica.floors.continuity(&collection.replica))
+        == (before.continuity, continuity)
+    {
+        compared
+            .retain(|partition| collection.cluster.view().last_changed(*partition) <= view.epoch());
         higher.retain(|shard, _| compared.contains(&shard.partition));
-        raise(node, higher);
-        if node.disk().settled().done().await.is_ok() {
+        raise(collection, higher);
+        if collection.replica.disk.settled().done().await.is_ok() {
             done.extend(compared);
         }
     }

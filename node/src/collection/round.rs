@@ -25,8 +25,7 @@ use atoll_wire::{
 };
 use futures_util::future::try_join_all;
 
-use super::{NoAnswer, RING_CHANGES, absent, ask, leader, step};
-use crate::node::Node;
+use super::{Collection, NoAnswer, RING_CHANGES, absent, ask, leader, step};
 
 /// The pause before the fence is this share of a period: changes that are on their way arrive, instead of being refused.
 const FENCE_DELAY_SHARE: u32 = 4;
@@ -35,19 +34,23 @@ const FENCE_DELAY_SHARE: u32 = 4;
 const POLLS_PER_PERIOD: u32 = 16;
 
 /// Leads rounds whenever this node is the leader and all members are up. For ever.
-pub(crate) async fn lead(node: Arc<Node>, period: Duration) {
-    let (mut number, mut obstacle) = (node.start_id(), String::new());
+pub(crate) async fn lead(collection: Arc<Collection>, period: Duration) {
+    let (mut number, mut obstacle) = (collection.replica.lifecycle.start_id(), String::new());
     loop {
         tokio::time::sleep(period).await;
-        if leader(&node) != node.id() || absent(&node).is_some() {
+        if leader(&collection.cluster) != collection.cluster.id
+            || absent(&collection.cluster).is_some()
+        {
             continue;
         }
         let told = std::mem::take(&mut obstacle);
-        for first in node.view().partitions().all().step_by(ROUND_PARTITIONS_MAX.into()) {
+        for first in
+            collection.cluster.view().partitions().all().step_by(ROUND_PARTITIONS_MAX.into())
+        {
             number = number.wrapping_add(1);
             let mut round = Round {
-                node: &node,
-                view: node.view(),
+                collection: &collection,
+                view: collection.cluster.view(),
                 number,
                 partitions: (first.0, first.0 + (ROUND_PARTITIONS_MAX - 1)),
                 floors: ShardFloors::new(),
@@ -63,7 +66,7 @@ pub(crate) async fn lead(node: Arc<Node>, period: Duration) {
 }
 
 struct Round<'a> {
-    node: &'a Arc<Node>,
+    collection: &'a Arc<Collection>,
     view: Arc<View>,
     number: u64,
     partitions: (u16, u16),
@@ -133,13 +136,14 @@ impl Round<'_> {
     }
 
     async fn ask_all(&self, what: CollectStep) -> Result<Answers, NoAnswer> {
-        if self.node.view().epoch() != self.view.epoch() {
-            return Err(NoAnswer::Refused(self.node.id(), RING_CHANGES.into()));
+        if self.collection.cluster.view().epoch() != self.view.epoch() {
+            return Err(NoAnswer::Refused(self.collection.cluster.id, RING_CHANGES.into()));
         }
         let asked = step(what, self.number, self.partitions, &self.floors);
         let asked = Collect { obstacle: self.last_obstacle.into(), ..asked };
         let members: Vec<NodeId> = self.view.members().iter().map(|member| member.id).collect();
-        let calls: Vec<_> = members.iter().map(|at| ask(self.node, *at, asked.clone())).collect();
+        let calls: Vec<_> =
+            members.iter().map(|at| ask(self.collection, *at, asked.clone())).collect();
         Ok(members.into_iter().zip(try_join_all(calls).await?).collect())
     }
 }

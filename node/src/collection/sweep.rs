@@ -12,17 +12,16 @@ use atoll_wire::{CollectStep, Shard, ShardFloors};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 
-use super::{
-    NoAnswer, ask,
-    floors::{KeyFloor, shard_of},
-    owns, shards_of, step,
-};
+use super::{Collection, NoAnswer, ask, step};
 use crate::{
+    cluster::Cluster,
     coordinate::write,
-    node::{Local, Node},
-    replica,
+    mutation::{self, Mutation},
+    replica::{
+        self, LocalReplica,
+        floors::{KeyFloor, owns, shard_of, shards_of},
+    },
     storage::{Space, StoreError, rows, summary::Summary},
-    testing::mutation::{self, Mutation},
 };
 
 /// So often in a period a node looks for partitions to sweep.
@@ -45,9 +44,13 @@ const EXPIRED_AT_ONCE: usize = 128;
 const EXPIRY_PATIENCE_MS: u64 = 60_000;
 
 /// Sweeps the partitions in which there is something to do. For ever.
-pub(crate) async fn watch(node: Arc<Node>, period: Duration) {
-    let mut sweep =
-        Sweep { node: &node, rest: Duration::ZERO, expired: Vec::new(), all_expire: false };
+pub(crate) async fn watch(collection: Arc<Collection>, period: Duration) {
+    let mut sweep = Sweep {
+        collection: &collection,
+        rest: Duration::ZERO,
+        expired: Vec::new(),
+        all_expire: false,
+    };
     let mut reclaimed_at = 0;
     loop {
         tokio::time::sleep(period / PASSES_PER_PERIOD).await;
@@ -56,17 +59,17 @@ pub(crate) async fn watch(node: Arc<Node>, period: Duration) {
         }
         // The engine gives space back as it writes, and perhaps nobody writes any more. Asking for it rewrites the names of all
         // keys, so it waits until a fifth of them has gone.
-        let collected = node.collection().state().collected;
-        let is_worth_it = collected - reclaimed_at > node.repair().trees.all_keys() / 4;
-        if is_worth_it && !node.repair().is_busy(node.clock().now()) {
-            node.disk().reclaim();
+        let collected = collection.replica.collected_count();
+        let is_worth_it = collected - reclaimed_at > collection.replica.trees.all_keys() / 4;
+        if is_worth_it && !collection.activity.is_busy(collection.clock.now()) {
+            collection.replica.disk.reclaim();
             reclaimed_at = collected;
         }
     }
 }
 
 struct Sweep<'a> {
-    node: &'a Arc<Node>,
+    collection: &'a Arc<Collection>,
     /// The rest that is owed.
     rest: Duration,
     /// Rows with an expired value that this node is to delete, and when that expired.
@@ -77,12 +80,13 @@ struct Sweep<'a> {
 
 impl Sweep<'_> {
     async fn pass(&mut self) -> Result<(), StoreError> {
-        let node = self.node;
+        let collection = self.collection;
         let mut may_expire = None;
-        for partition in node.view().partitions().all() {
-            let collects = has_tombstones_to_look_at(node, partition);
-            let next_expiry = node.repair().trees.next_expiry_ms(partition);
-            let is_due = next_expiry < u64::MAX && Some(next_expiry) <= due_ms(node, partition);
+        for partition in collection.cluster.view().partitions().all() {
+            let collects = has_tombstones_to_look_at(collection, partition);
+            let next_expiry = collection.replica.trees.next_expiry_ms(partition);
+            let is_due = next_expiry < u64::MAX
+                && Some(next_expiry) <= due_ms(&collection.cluster, partition);
             if is_due && may_expire.is_none() {
                 may_expire = Some(!self.hears_older_version().await);
             }
@@ -101,17 +105,23 @@ impl Sweep<'_> {
         collects: bool,
         expires: bool,
     ) -> Result<(), StoreError> {
-        let (node, prefix) = (self.node, partition.0.to_be_bytes());
+        let (collection, prefix) = (self.collection, partition.0.to_be_bytes());
         let (mut wanted, mut after) = (ShardFloors::new(), None::<Bytes>);
-        node.repair().trees.forget_expiries(partition);
+        collection.replica.trees.forget_expiries(partition);
         loop {
-            let page = node.disk().scan_queued(Space::Digests, &prefix, after.as_deref(), PAGE)?;
+            let page = collection.replica.disk.scan_queued(
+                Space::Digests,
+                &prefix,
+                after.as_deref(),
+                PAGE,
+            )?;
             after = page.get(PAGE - 1).map(|(row, _)| row.clone());
-            let (past_ms, due_ms) = (past_ms(node), due_ms(node, partition));
+            let (past_ms, due_ms) =
+                (past_ms(&collection.cluster), due_ms(&collection.cluster, partition));
             for (row, said) in page {
                 match Summary::read(&said).lifetime {
                     Lifetime::Tombstone if collects => {
-                        if !collect(node, &row, past_ms, &mut wanted)? {
+                        if !collect(&collection.replica, &row, past_ms, &mut wanted)? {
                             self.rest += REST_PER_ROW;
                         }
                     }
@@ -119,7 +129,7 @@ impl Sweep<'_> {
                         self.expired.push((row, end));
                     }
                     Lifetime::Expires(end) => {
-                        node.repair().trees.note_expiry(&row, end);
+                        collection.replica.trees.note_expiry(&row, end);
                         self.rest += REST_PER_ROW;
                     }
                     Lifetime::Alive | Lifetime::Tombstone | Lifetime::PermanentTombstone => {
@@ -135,7 +145,7 @@ impl Sweep<'_> {
                 break;
             }
         }
-        let (now, mut state) = (node.clock().now(), node.collection().state());
+        let (now, mut state) = (collection.clock.now(), collection.state());
         for (shard, floor) in wanted {
             state.wanted.entry(shard).or_insert((Floor::NONE, now)).0.join(&floor);
         }
@@ -148,10 +158,10 @@ impl Sweep<'_> {
         if self.all_expire {
             return false;
         }
-        let (node, others) = (self.node, self.node.others());
+        let (collection, others) = (self.collection, self.collection.cluster.others());
         let question = step(CollectStep::Floors, 0, (0, 0), &ShardFloors::new());
-        let up = others.iter().filter(|other| node.failure_detector().is_up(**other));
-        let asked: Vec<_> = up.map(|other| ask(node, *other, question.clone())).collect();
+        let up = others.iter().filter(|other| collection.cluster.failure_detector.is_up(**other));
+        let asked: Vec<_> = up.map(|other| ask(collection, *other, question.clone())).collect();
         let answers = join_all(asked).await;
         self.all_expire = answers.iter().flatten().count() == others.len();
         answers.iter().any(|answer| matches!(answer, Err(NoAnswer::OlderVersion(_))))
@@ -159,15 +169,15 @@ impl Sweep<'_> {
 
     /// Deletes the expired values that were found. Those for which that fails are found again.
     async fn delete_expired(&mut self) {
-        let node = self.node;
+        let collection = self.collection;
         let delete = async |(row, end): (Bytes, u64)| {
             let Some((bucket, key)) = rows::bucket_and_key(&row) else { return };
             if mutation::is_on(Mutation::ExpireAlone) {
-                return drop(replica::remove(node, &row));
+                return drop(replica::remove(&collection.replica, &row));
             }
-            match write::expire(node, bucket, key).await {
-                true => node.collection().state().expired += 1,
-                false => node.repair().trees.note_expiry(&row, end),
+            match write::expire(&collection.coordinator, bucket, key).await {
+                true => collection.state().expired += 1,
+                false => collection.replica.trees.note_expiry(&row, end),
             }
         };
         let mut deletes = FuturesUnordered::new();
@@ -178,7 +188,7 @@ impl Sweep<'_> {
     }
 
     async fn rest(&mut self) {
-        match self.rest >= REST_MIN || self.node.disk().is_full() {
+        match self.rest >= REST_MIN || self.collection.replica.disk.is_full() {
             true => tokio::time::sleep(std::mem::take(&mut self.rest).max(REST_MIN)).await,
             false => self.wait_for(tokio::task::yield_now()).await,
         }
@@ -186,32 +196,33 @@ impl Sweep<'_> {
 
     /// Waiting counts as rest. A busy node would else sweep slowest when it has most to remove.
     async fn wait_for(&mut self, others: impl Future<Output = ()>) {
-        let began = self.node.clock().now();
+        let began = self.collection.clock.now();
         others.await;
-        self.rest = self.rest.saturating_sub(self.node.clock().now() - began);
+        self.rest = self.rest.saturating_sub(self.collection.clock.now() - began);
     }
 }
 
 /// Removes a tombstone if the floor covers it. Otherwise notes the floor that would. False if it can do neither.
 fn collect(
-    node: &Local,
+    replica: &LocalReplica,
     row: &Bytes,
     past_ms: Option<u64>,
     wanted: &mut ShardFloors,
 ) -> Result<bool, StoreError> {
-    let shard = shard_of(node, row).filter(|shard| owns(&node.view(), node.id(), *shard));
+    let shard = shard_of(replica, row)
+        .filter(|shard| owns(&replica.cluster.view(), replica.cluster.id, *shard));
     let Some(shard) = shard else { return Ok(false) }; // it is handed over
-    let record = replica::read(node, row)?.filter(|own| own.state.latest_stamp_ms() <= past_ms);
+    let record = replica::read(replica, row)?.filter(|own| own.state.latest_stamp_ms() <= past_ms);
     let Some(needed) = record.and_then(|own| own.state.floor_to_collect()) else {
         return Ok(false);
     };
-    let floor = KeyFloor::of(node, row).held;
+    let floor = KeyFloor::of(replica, row).held;
     let too_early = mutation::is_on(Mutation::GracePeriod)
         || (mutation::is_on(Mutation::CollectPartlyCovered)
             && needed.context().without(floor.context()) != *needed.context());
     if floor.covers(&needed) || too_early {
-        replica::remove(node, row)?;
-        node.collection().count_collected(node);
+        replica::remove(replica, row)?;
+        replica.count_collected();
     } else {
         wanted.entry(shard).or_default().join(&needed);
     }
@@ -219,14 +230,14 @@ fn collect(
 }
 
 /// Whether a partition has tombstones that do not wait for a round. While rounds are held up, they are not read again and again.
-fn has_tombstones_to_look_at(node: &Local, partition: Partition) -> bool {
-    let shards = node.repair().trees.with_tombstones_to_collect(partition);
-    let mut state = node.collection().state();
+fn has_tombstones_to_look_at(collection: &Collection, partition: Partition) -> bool {
+    let shards = collection.replica.trees.with_tombstones_to_collect(partition);
+    let mut state = collection.state();
     let range = shards_of(partition, partition);
     let is_over = |(shard, (floor, _)): &(&Shard, &(Floor, _))| {
         shards == 0
-            || !owns(&node.view(), node.id(), **shard)
-            || node.floors().of(**shard).covers(floor)
+            || !owns(&collection.cluster.view(), collection.cluster.id, **shard)
+            || collection.replica.floors.of(**shard).covers(floor)
     };
     let over: Vec<Shard> =
         state.wanted.range(range.clone()).filter(is_over).map(|it| *it.0).collect();
@@ -236,14 +247,14 @@ fn has_tombstones_to_look_at(node: &Local, partition: Partition) -> bool {
 }
 
 /// A time that is past on the clocks of most members.
-fn past_ms(node: &Local) -> Option<u64> {
-    node.hybrid_clock().past_for_most_ms(&**node.clock(), node.others().len())
+fn past_ms(cluster: &Cluster) -> Option<u64> {
+    cluster.hybrid_clock.past_for_most_ms(&*cluster.clock, cluster.others().len())
 }
 
 /// This node deletes those values of a partition that expired by this time. Two owners that delete the same value do no harm.
-fn due_ms(node: &Local, partition: Partition) -> Option<u64> {
-    let owners = node.view().owners(partition).all();
-    let before = &owners[..owners.iter().position(|owner| *owner == node.id())?];
-    let up = before.iter().filter(|owner| !node.failure_detector().is_down(**owner)).count();
-    past_ms(node)?.checked_sub(up as u64 * EXPIRY_PATIENCE_MS)
+fn due_ms(cluster: &Cluster, partition: Partition) -> Option<u64> {
+    let owners = cluster.view().owners(partition).all();
+    let before = &owners[..owners.iter().position(|owner| *owner == cluster.id)?];
+    let up = before.iter().filter(|owner| !cluster.failure_detector.is_down(**owner)).count();
+    past_ms(cluster)?.checked_sub(up as u64 * EXPIRY_PATIENCE_MS)
 }

@@ -4,20 +4,33 @@ use atoll_ring::{NodeId, Owners};
 use atoll_wire::{Explain, Explained, Failure, Health, Replica, Reply};
 
 use crate::{
-    coordinate::{Place, fallbacks::Fallbacks, peer_latency::Leg, quorum},
-    node::{Due, Local, failed},
+    coordinate::{Coordinator, fallbacks::Fallbacks, quorum},
+    replica::place::Place,
+    request::{Due, failed, peer_latency::Leg},
 };
 
 /// What this node knows of a key's place.
-pub(crate) fn explain(node: &Local, asked: &Explain, due: Due) -> Reply {
-    match explained(node, asked, due) {
+///
+/// `is_in_doubt` returns true for a peer that has reported possible data loss.
+pub(crate) fn explain(
+    coordinator: &Coordinator,
+    asked: &Explain,
+    due: Due,
+    is_in_doubt: impl Fn(NodeId) -> bool,
+) -> Reply {
+    match explained(coordinator, asked, due, is_in_doubt) {
         Ok(explained) => Reply::Explained(Box::new(explained)),
         Err(failure) => failed(failure),
     }
 }
 
-fn explained(node: &Local, asked: &Explain, due: Due) -> Result<Explained, Failure> {
-    let place = Place::of(node, due.bucket, asked.key.clone())?;
+fn explained(
+    coordinator: &Coordinator,
+    asked: &Explain,
+    due: Due,
+    is_in_doubt: impl Fn(NodeId) -> bool,
+) -> Result<Explained, Failure> {
+    let place = Place::of(&coordinator.replica, due.bucket, asked.key.clone())?;
     let quorum = quorum(&asked.quorum, &place)?;
     let owners = place.owners(quorum.n());
     let fallbacks = Fallbacks::of(&place).all();
@@ -28,7 +41,7 @@ fn explained(node: &Local, asked: &Explain, due: Due) -> Result<Explained, Failu
     };
     let all = owners.all().into_iter().chain(fallbacks.iter().copied());
     Ok(Explained {
-        node: node.id().0,
+        node: coordinator.cluster.id.0,
         token: place.token().0,
         partition: place.partition.0,
         changed_in: place.view.last_changed(place.partition).0,
@@ -36,20 +49,20 @@ fn explained(node: &Local, asked: &Explain, due: Due) -> Result<Explained, Failu
         bucket_n: place.bucket_n(),
         owners: old,
         joining,
-        places: all.map(|replica| of(node, &place, replica)).collect(),
+        places: all.map(|replica| of(coordinator, &place, replica, is_in_doubt(replica))).collect(),
         fallbacks: ids(&fallbacks),
     })
 }
 
 /// One of the nodes, as it is seen from here.
-fn of(node: &Local, place: &Place, replica: NodeId) -> Replica {
-    let measured = |leg| node.peer_latencies().of(replica, leg);
+fn of(coordinator: &Coordinator, place: &Place, replica: NodeId, in_doubt: bool) -> Replica {
+    let measured = |leg| coordinator.peer_latencies.of(replica, leg);
     let member = place.view.member(replica);
-    let (health, round_trip_micros) = match replica == node.id() {
-        true if node.doubt().covers(&place.row) => (Health::InDoubt, 0),
+    let (health, round_trip_micros) = match replica == coordinator.cluster.id {
+        true if coordinator.replica.doubt.covers(&place.row) => (Health::InDoubt, 0),
         true => (Health::Up, 0),
-        false => match node.failure_detector().health(replica) {
-            (Health::Up, time) if node.repair().is_in_doubt(replica) => (Health::InDoubt, time),
+        false => match coordinator.cluster.failure_detector.health(replica) {
+            (Health::Up, time) if in_doubt => (Health::InDoubt, time),
             seen => seen,
         },
     };

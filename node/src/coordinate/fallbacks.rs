@@ -8,8 +8,7 @@ use std::{collections::VecDeque, sync::Arc};
 
 use atoll_ring::{NodeId, Partition, Quorum, View};
 
-use super::Place;
-use crate::node::Local;
+use crate::{cluster::Cluster, replica::place::Place};
 
 /// Most fallbacks that one request asks. They are there for as many owners as may be away at once; past that the request
 /// would wander through the whole cluster.
@@ -36,26 +35,26 @@ impl Fallbacks {
     }
 
     /// All that could stand in beside this node, if the request is sloppy.
-    pub(super) fn beside(node: &Local, place: &Place, quorum: &Quorum) -> Self {
+    pub(super) fn beside(cluster: &Cluster, place: &Place, quorum: &Quorum) -> Self {
         match quorum.sloppy() {
-            true => Fallbacks { excluded: Some(node.id()), ..Fallbacks::of(place) },
+            true => Fallbacks { excluded: Some(cluster.id), ..Fallbacks::of(place) },
             false => Fallbacks::none(),
         }
     }
 
     /// The next one that is not known to be down.
-    pub(crate) fn next(&mut self, node: &Local) -> Option<NodeId> {
+    pub(crate) fn next(&mut self, cluster: &Cluster) -> Option<NodeId> {
         loop {
             let next = self.left().pop_front()?;
-            if next == node.id() || !node.failure_detector().is_down(next) {
+            if next == cluster.id || !cluster.failure_detector.is_down(next) {
                 return Some(next);
             }
         }
     }
 
     /// How many there are that are not known to be down.
-    pub(crate) fn reachable(&mut self, node: &Local) -> usize {
-        self.left().iter().filter(|next| !node.failure_detector().is_down(**next)).count()
+    pub(crate) fn reachable(&mut self, cluster: &Cluster) -> usize {
+        self.left().iter().filter(|next| !cluster.failure_detector.is_down(**next)).count()
     }
 
     /// All of them, whoever is down.

@@ -3,15 +3,13 @@
 //! An owner, if one can be reached. Otherwise, if the request is sloppy, the first fallback that can be: writes then meet
 //! at one node, and reads look there first. That may be this node itself.
 
-use std::sync::Arc;
-
 use atoll_ring::NodeId;
 use atoll_wire::{Deed, Effect, ErrorCode, Failure, Lane, Reply, Request, Write};
 
-use super::{HOP_LIMIT, Place, fallbacks::Fallbacks, write::Planned};
+use super::{fallbacks::Fallbacks, write::Planned};
 use crate::{
-    node::{Due, Node},
-    replica::{self, fence},
+    replica::{self, LocalReplica, fence, place::Place},
+    request::{Due, HOP_LIMIT},
 };
 
 /// How often a request may be handed from node to node. Once is usual; more only while views differ, or when owners
@@ -30,14 +28,14 @@ pub(crate) enum Forward {
 impl Planned<'_> {
     /// Gives the request to another node. The next one gets it only if the one before has certainly not seen it.
     pub(super) async fn hand_over(&self) -> Result<Forward, Failure> {
-        let Planned { node, change, due, place, quorum, .. } = self;
+        let Planned { coordinator, change, due, place, quorum, .. } = self;
         let due = *due;
         if change.expired_by_ms.is_some() {
             // another node would take it for a delete of everything
             let detail = "only an owner deletes expired values";
             return Err(Failure::refused(ErrorCode::NoOwnerReachable, detail));
         }
-        let is_owner = place.owners(place.bucket_n()).contains(node.id());
+        let is_owner = place.owners(place.bucket_n()).contains(coordinator.cluster.id);
         if change.request.hops >= HOPS_MAX {
             if quorum.sloppy() && !is_owner {
                 return Ok(Forward::Here);
@@ -51,32 +49,45 @@ impl Planned<'_> {
 
         let mut owners = place.owners(quorum.n()).all();
         let both = place.owners(quorum.n()).sets();
-        owners.retain(|owner| *owner != node.id());
+        owners.retain(|owner| *owner != coordinator.cluster.id);
         // while the partition moves first one that stays: it holds the key, and its step counts twice
         let stays = |owner: &NodeId| both.iter().all(|set| set.contains(owner));
-        let rank = |owner: &NodeId| node.failure_detector().rank(*owner);
+        let rank = |owner: &NodeId| coordinator.cluster.failure_detector.rank(*owner);
         owners.sort_by_key(|owner| (rank(owner).0, !stays(owner), rank(owner).1));
         for owner in owners {
-            if node.failure_detector().is_down(owner) {
+            if coordinator.cluster.failure_detector.is_down(owner) {
                 tried.unreachable(owner, "down");
-            } else if let Some(reply) = ask(node, owner, place, &request, due, &mut tried).await? {
+            } else if let Some(reply) =
+                ask(&coordinator.replica, owner, place, &request, due, &mut tried).await?
+            {
                 return Ok(Forward::Answered(reply));
             }
         }
         if quorum.sloppy() {
             let mut stand_ins = Fallbacks::of(place);
-            while let Some(fallback) = stand_ins.next(node) {
-                if fallback == node.id() {
-                    if let Err(failure) = node.takes_change(change.operation.only_removes()) {
+            while let Some(fallback) = stand_ins.next(&coordinator.cluster) {
+                if fallback == coordinator.cluster.id {
+                    if let Err(failure) =
+                        coordinator.replica.takes_change(change.operation.only_removes())
+                    {
                         tried.refused(failure);
-                    } else if !node.hints().has_room(place.first_owner(), change.bytes()) {
-                        tried.refused(replica::hints_full(node, place.first_owner()));
+                    } else if !coordinator
+                        .replica
+                        .hints
+                        .has_room(place.first_owner(), change.bytes())
+                    {
+                        tried.refused(replica::hints_full(
+                            &coordinator.cluster,
+                            place.first_owner(),
+                        ));
                     } else {
                         return Ok(Forward::Here);
                     }
                     continue;
                 }
-                if let Some(reply) = ask(node, fallback, place, &request, due, &mut tried).await? {
+                if let Some(reply) =
+                    ask(&coordinator.replica, fallback, place, &request, due, &mut tried).await?
+                {
                     return Ok(Forward::Answered(reply));
                 }
             }
@@ -86,7 +97,8 @@ impl Planned<'_> {
         }
         let who = if quorum.sloppy() { "no owner or fallback" } else { "no owner" };
         let tried = tried.unreachable.join(", ");
-        let detail = format!("{who} of the key can be reached from {} ({tried})", node.id());
+        let detail =
+            format!("{who} of the key can be reached from {} ({tried})", coordinator.cluster.id);
         Err(Failure::refused(ErrorCode::NoOwnerReachable, detail))
     }
 }
@@ -113,25 +125,25 @@ impl Tried {
 
 /// The answer of one node, or nothing if it has certainly not begun the request.
 async fn ask(
-    node: &Arc<Node>,
+    replica: &LocalReplica,
     to: NodeId,
     place: &Place,
     request: &Request,
     due: Due,
     tried: &mut Tried,
 ) -> Result<Option<Reply>, Failure> {
-    let envelope = place.envelope(node, due);
-    node.note_with(due, Deed::HandedOver, to);
-    let call = node.transport().call(to, Lane::Request, envelope, request.clone());
-    let limit = due.deadline.min(node.clock().now() + HOP_LIMIT);
+    let envelope = place.envelope(&replica.cluster, due);
+    replica.traces.note_with(due, Deed::HandedOver, to);
+    let call = replica.cluster.transport.call(to, Lane::Request, envelope, request.clone());
+    let limit = due.deadline.min(replica.clock.now() + HOP_LIMIT);
     match tokio::time::timeout_at(limit, call).await {
         Ok(answer) => {
-            node.failure_detector().learn(to, &answer);
-            node.note_with(due, Deed::HandedBack, to);
+            replica.cluster.failure_detector.learn(to, &answer);
+            replica.traces.note_with(due, Deed::HandedBack, to);
             match answer {
                 Ok((epoch, Reply::Failed(failure))) if is_stale(&failure) => {
-                    fence::catch_up(node, to, epoch, due.deadline).await;
-                    if place.is_stale(node) {
+                    fence::catch_up(&replica.cluster, to, epoch, due.deadline).await;
+                    if place.is_stale(&replica.cluster) {
                         return Err(*failure); // the rest of this plan is stale too
                     }
                     tried.refused(*failure);

@@ -1,7 +1,7 @@
 //! The life of a GET, seen from its coordinator.
 //!
 //! The own copy first, if we are an owner, then the nearest others, `r` in all. Whoever fails is replaced by the next
-//! owner at once; whoever is slower than usual gets company ([`crate::coordinate::hedge`]); whoever is silent for a quarter of the
+//! owner at once; whoever is slower than usual gets company ([`crate::request::hedge`]); whoever is silent for a quarter of the
 //! time is given up. When no owner is left to ask and the request is sloppy, fallbacks are asked for their hints; one that
 //! has none has not answered. At `r` answers the states are joined and the client has its reply.
 //!
@@ -9,7 +9,7 @@
 //! under the read, the read begins again: what was answered belongs to a plan that is over.
 //!
 //! An owner that has just started, and has heard from too few others, counts as a fallback does ([`crate::membership::startup`]). An owner in
-//! doubt ([`crate::repair::doubt`]) may have lost something of the key. What it holds is joined, and its answer does
+//! doubt ([`crate::replica::doubt`]) may have lost something of the key. What it holds is joined, and its answer does
 //! not count: somebody else is asked in its place. Only when everybody has answered who may hold anything of the key, that is
 //! enough, whoever has lost memory ([`everybody`]).
 //!
@@ -37,17 +37,15 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::{
-    LOST_PATIENCE, PLANS_MAX, Place, SILENCE_SHARE, fallbacks::Fallbacks, micros, planned_in_vain,
+    Coordinator, LOST_PATIENCE, PLANS_MAX, fallbacks::Fallbacks, planned_in_vain,
     response_tracker::is_open,
 };
 use crate::{
-    collection::floors::KeyFloor,
-    coordinate::peer_latency::Leg,
-    node::{Due, Node},
-    replica::{self, Known, fence},
+    mutation::{self, Mutation},
+    replica::{self, Known, fence, floors::KeyFloor, place::Place, strong::is_strong},
+    request::{Due, SILENCE_SHARE, failed, micros, peer_latency::Leg},
     storage::record::Record,
     strong,
-    testing::mutation::{self, Mutation},
 };
 
 mod everybody;
@@ -62,43 +60,43 @@ pub(crate) use large::LargeReads;
 use large::{LARGE_BYTES, Room};
 
 /// Reads a key from `r` of its owners.
-pub(crate) async fn get(node: Arc<Node>, get: Get, due: Due) -> Reply {
-    let began = node.clock().now();
-    match try_get(&node, get, due).await {
+pub(crate) async fn get(coordinator: Arc<Coordinator>, get: Get, due: Due) -> Reply {
+    let began = coordinator.clock.now();
+    match try_get(&coordinator, get, due).await {
         Ok(found) => {
-            node.request_stats().read(node.clock().now() - began, &found);
+            coordinator.request_stats.read(coordinator.clock.now() - began, &found);
             Reply::Found(found)
         }
         Err(failure) => {
-            node.request_stats().missed(&failure);
-            crate::node::failed(failure)
+            coordinator.request_stats.missed(&failure);
+            failed(failure)
         }
     }
 }
 
-async fn try_get(node: &Arc<Node>, get: Get, due: Due) -> Result<Found, Failure> {
-    if strong::is_strong(node, due.bucket) {
-        return Box::pin(strong::read::get(node, get, due)).await;
+async fn try_get(coordinator: &Arc<Coordinator>, get: Get, due: Due) -> Result<Found, Failure> {
+    if is_strong(&coordinator.replica, due.bucket) {
+        return Box::pin(strong::read::get(&coordinator.strong, get, due)).await;
     }
-    let place = Place::of(node, due.bucket, get.key.clone())?;
+    let place = Place::of(&coordinator.replica, due.bucket, get.key.clone())?;
     let quorum = super::quorum(&get.quorum, &place)?;
     let session = get.session.filter(|_| !mutation::is_on(Mutation::ForgetSession));
     let in_session = session.is_some();
-    let to_know = place.open(node, session.unwrap_or_default())?;
+    let to_know = place.open(&coordinator.cluster, session.unwrap_or_default())?;
     let reader = Reader { quorum, repair: get.repair, in_session, to_know };
-    let (read, joined) = read(node, place, reader, due).await?;
-    node.count_read();
+    let (read, joined) = read(coordinator, place, reader, due).await?;
+    coordinator.request_stats.count_read();
     Ok(read.found(joined))
 }
 
 /// The joined state of so many owners, for whoever coordinates a change.
 pub(super) async fn read_state(
-    node: &Arc<Node>,
+    coordinator: &Arc<Coordinator>,
     place: &Place,
     reader: Reader,
     due: Due,
 ) -> Result<Replica, Failure> {
-    let (read, joined) = read(node, place.clone(), reader, due).await?;
+    let (read, joined) = read(coordinator, place.clone(), reader, due).await?;
     let heard = joined.clone();
     drop(read.found(joined)); // whoever was behind is mended as after any read
     Ok(heard)
@@ -107,7 +105,7 @@ pub(super) async fn read_state(
 /// Reads until the answer is good, or time is over: with every view that comes meanwhile, and again if what the session
 /// has seen is still on its way.
 async fn read(
-    node: &Arc<Node>,
+    coordinator: &Arc<Coordinator>,
     mut place: Place,
     reader: Reader,
     due: Due,
@@ -115,29 +113,30 @@ async fn read(
     let mut plans = 1;
     let mut room = None;
     loop {
-        let read = Read::start(node, place.clone(), reader.clone(), due, room.clone());
+        let read = Read::start(coordinator, place.clone(), reader.clone(), due, room.clone());
         match read.outcome().await {
             Outcome::Read(read, joined) => return Ok((read, joined)),
             Outcome::Failed(failure) => return Err(failure),
             Outcome::TooLarge(bytes) => {
-                room = Some(Box::pin(node.room_to_read(bytes, due.deadline)).await?)
+                room =
+                    Some(Box::pin(coordinator.large_reads.room_to_read(bytes, due.deadline)).await?)
             }
             Outcome::KnowsTooLittle(failure) => {
-                if node.clock().now() + KNOW_MORE_SOON >= due.deadline {
+                if coordinator.clock.now() + KNOW_MORE_SOON >= due.deadline {
                     return Err(failure);
                 }
                 tokio::time::sleep(KNOW_MORE_SOON).await;
             }
             Outcome::PlanIsOver => {
-                if plans == PLANS_MAX || node.clock().now() >= due.deadline {
+                if plans == PLANS_MAX || coordinator.clock.now() >= due.deadline {
                     return Err(planned_in_vain(Effect::NotApplied));
                 }
                 plans += 1;
-                node.note(due, Deed::PlannedAnew);
+                coordinator.traces.note(due, Deed::PlannedAnew);
                 tracing::debug!("a read is planned anew");
             }
         }
-        place = place.anew(node);
+        place = place.anew(&coordinator.cluster);
     }
 }
 
@@ -177,7 +176,7 @@ const KNOW_MORE_SOON: Duration = Duration::from_millis(20);
 
 /// A read under way.
 struct Read {
-    node: Arc<Node>,
+    coordinator: Arc<Coordinator>,
     place: Place,
     reader: Reader,
     due: Due,
@@ -229,7 +228,7 @@ impl Who {
 
 impl Read {
     fn start(
-        node: &Arc<Node>,
+        coordinator: &Arc<Coordinator>,
         place: Place,
         reader: Reader,
         due: Due,
@@ -242,8 +241,8 @@ impl Read {
         // while the partition moves, of equals first those who stay: their answers count in both sets
         let stays = |owner: &NodeId| sets.iter().all(|set| set.contains(owner));
         order.sort_by_key(|owner| {
-            let (state, distance) = node.failure_detector().rank(*owner);
-            (*owner != node.id(), state, !stays(owner), distance)
+            let (state, distance) = coordinator.cluster.failure_detector.rank(*owner);
+            (*owner != coordinator.cluster.id, state, !stays(owner), distance)
         });
         let (reserve, at_once) = replica_selection::enough(&order, &sets, quorum.r());
         let report = |owner: NodeId| ReplicaReport {
@@ -253,7 +252,7 @@ impl Read {
             micros: 0,
         };
         let mut read = Box::new(Read {
-            node: node.clone(),
+            coordinator: coordinator.clone(),
             tally: Tally::new(owners, quorum.of_read(), quorum.sloppy()),
             reports: all.into_iter().map(report).collect(),
             sets,
@@ -273,7 +272,7 @@ impl Read {
             own: None,
             room,
             too_large: 0,
-            started: node.clock().now(),
+            started: coordinator.clock.now(),
             place,
             reader,
             due,
@@ -288,7 +287,7 @@ impl Read {
 
     /// Whether the partition has changed since this was planned.
     fn is_stale(&self) -> bool {
-        fence::of_own(&self.node, self.place.partition, self.place.epoch()).is_err()
+        fence::of_own(&self.coordinator.cluster, self.place.partition, self.place.epoch()).is_err()
     }
 
     async fn outcome(mut self: Box<Self>) -> Outcome {
@@ -300,7 +299,7 @@ impl Read {
         {
             verdict = Verdict::Won;
         }
-        self.node.note(self.due, Deed::Decided);
+        self.coordinator.traces.note(self.due, Deed::Decided);
         if self.is_stale() {
             return Outcome::PlanIsOver;
         }
@@ -318,7 +317,7 @@ impl Read {
                 };
                 if self.reader.repair == Repair::Blocking {
                     let sure = Box::pin(self.make_sure(&joined)).await;
-                    self.node.note(self.due, Deed::Assured);
+                    self.coordinator.traces.note(self.due, Deed::Assured);
                     if self.is_stale() {
                         return Outcome::PlanIsOver;
                     }
@@ -365,7 +364,7 @@ impl Read {
         let mut silence_ends = self.started + patience;
         let mut hedge_at = match self.asked.is_empty() {
             true => None,
-            false => self.node.hedge().begin().map(|patience| self.started + patience),
+            false => self.coordinator.hedge.begin().map(|patience| self.started + patience),
         };
         while self.is_open() && !self.is_stale() && self.too_large == 0 {
             if self.asked.is_empty() && !self.ask_another(None) && !self.ask_for_more() {
@@ -377,8 +376,8 @@ impl Read {
                 () = tokio::time::sleep_until(self.due.deadline) => return,
                 () = tokio::time::sleep_until(next) => {
                     if hedge_at.take_if(|at| *at <= next).is_some() {
-                        if !self.reserve.is_empty() && self.node.hedge().take() {
-                            self.node.note(self.due, Deed::Hedged);
+                        if !self.reserve.is_empty() && self.coordinator.hedge.take() {
+                            self.coordinator.traces.note(self.due, Deed::Hedged);
                             self.ask_next_owners(None);
                         }
                     } else {
@@ -394,9 +393,9 @@ impl Read {
     fn ask(&mut self, who: Who) {
         self.note(who, Did::Pending);
         let node = who.node();
-        if node == self.node.id() {
+        if node == self.coordinator.cluster.id {
             self.ask_ourselves(who);
-        } else if self.node.failure_detector().is_down(node) {
+        } else if self.coordinator.cluster.failure_detector.is_down(node) {
             // a killed process leaves a connection that looks alive for a while; a call on it would use up our time
             self.count(who, Fetched::Down);
         } else {
@@ -404,7 +403,7 @@ impl Read {
                 Who::Owner(_) => Deed::Sent,
                 Who::StandIn(..) => Deed::SentToFallback,
             };
-            self.node.note_with(self.due, deed, node);
+            self.coordinator.traces.note_with(self.due, deed, node);
             self.asked.push(self.fetch(who, self.own.clone()));
         }
     }
@@ -413,19 +412,23 @@ impl Read {
         if self.is_stale() {
             return self.count(who, Fetched::Stale);
         }
-        let asked = self.node.clock().now();
+        let asked = self.coordinator.clock.now();
         let known = match who {
-            Who::Owner(_) => replica::known(&self.node, &self.place.row, None),
+            Who::Owner(_) => replica::known(&self.coordinator.replica, &self.place.row, None),
             Who::StandIn(..) => {
-                let hints = replica::hints_of(&self.node, self.place.bucket, &self.place.key);
+                let hints = replica::hints_of(
+                    &self.coordinator.replica,
+                    self.place.bucket,
+                    &self.place.key,
+                );
                 hints.map(|known| (known, Doubt::No))
             }
         };
-        self.node.note(self.due, Deed::OwnCopyRead);
-        let after = self.node.clock().now() - asked;
-        self.node.peer_latencies().add(self.node.id(), Leg::Fetch, after);
+        self.coordinator.traces.note(self.due, Deed::OwnCopyRead);
+        let after = self.coordinator.clock.now() - asked;
+        self.coordinator.peer_latencies.add(self.coordinator.cluster.id, Leg::Fetch, after);
         let floor = match who {
-            Who::Owner(_) => KeyFloor::of(&self.node, &self.place.row).held,
+            Who::Owner(_) => KeyFloor::of(&self.coordinator.replica, &self.place.row).held,
             Who::StandIn(..) => Floor::NONE,
         };
         let fetched = match (known, who) {
@@ -446,7 +449,7 @@ impl Read {
             (Ok((Known::Same, _)) | Err(_), _) => Fetched::Refused,
         };
         if self.reader.durable() {
-            let settled = self.node.disk().settled(); // what was read may lie in the queue only
+            let settled = self.coordinator.replica.disk.settled(); // what was read may lie in the queue only
             self.asked.push(Box::pin(async move {
                 (who, if settled.done().await.is_ok() { fetched } else { Fetched::Refused })
             }));
@@ -481,7 +484,7 @@ impl Read {
         if self.tally.is_pending() || !self.vacant.is_empty() {
             return false;
         }
-        let Some(fallback) = self.stand_ins.next(&self.node) else { return false };
+        let Some(fallback) = self.stand_ins.next(&self.coordinator.cluster) else { return false };
         let owner = self.place.first_owner();
         self.report_fallback(fallback, owner);
         self.ask(Who::StandIn(fallback, owner));
@@ -499,7 +502,7 @@ impl Read {
 
     fn ask_fallback(&mut self) -> bool {
         let Some(owner) = self.vacant.pop_front() else { return false };
-        let Some(fallback) = self.stand_ins.next(&self.node) else {
+        let Some(fallback) = self.stand_ins.next(&self.coordinator.cluster) else {
             self.vacant.push_front(owner);
             for owner in std::mem::take(&mut self.vacant) {
                 let mut reports = self.reports.iter();
@@ -521,8 +524,8 @@ impl Read {
         let mut silent = Vec::new();
         for report in pending {
             report.outcome = Did::Silent;
-            self.node.note_with(self.due, Deed::GivenUp, NodeId(report.node));
-            self.node.failure_detector().silent(NodeId(report.node));
+            self.coordinator.traces.note_with(self.due, Deed::GivenUp, NodeId(report.node));
+            self.coordinator.cluster.failure_detector.silent(NodeId(report.node));
             silent.push(NodeId(report.stands_in_for.unwrap_or(report.node)));
         }
         self.vacant.extend(&silent);
@@ -532,7 +535,7 @@ impl Read {
     }
 
     fn count(&mut self, who: Who, fetched: Fetched) {
-        if who.node() != self.node.id() {
+        if who.node() != self.coordinator.cluster.id {
             let deed = match fetched {
                 Fetched::State(_) => Deed::Answered,
                 Fetched::InDoubt(..)
@@ -543,7 +546,7 @@ impl Read {
                 | Fetched::TooLarge(_)
                 | Fetched::Stale => Deed::Refused,
             };
-            self.node.note_with(self.due, deed, who.node());
+            self.coordinator.traces.note_with(self.due, deed, who.node());
         }
         match fetched {
             Fetched::State(state) => {
@@ -597,7 +600,7 @@ impl Read {
             return;
         }
         self.known.join(answer.floor.context());
-        if let Some(state) = self.node.decoded(self.place.bucket, &answer.state) {
+        if let Some(state) = self.coordinator.replica.decoded(self.place.bucket, &answer.state) {
             self.known.join(state.context());
         }
     }
@@ -627,7 +630,7 @@ impl Read {
     }
 
     fn note(&mut self, who: Who, outcome: Did) {
-        let micros = micros(self.started, self.node.clock().now());
+        let micros = micros(self.started, self.coordinator.clock.now());
         if let Some(report) = self.reports.iter_mut().find(|report| report.node == who.node().0) {
             report.outcome = outcome;
             report.micros = micros;

@@ -20,12 +20,12 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 
 use super::{
-    Place,
+    Coordinator,
     get::{Reader, read_state},
 };
 use crate::{
-    node::{Due, Local, Node, failed},
-    replica::{self, fence},
+    replica::{self, LocalReplica, fence, place::Place},
+    request::{Due, failed},
     storage::{Space, record::Record, rows},
 };
 
@@ -39,24 +39,28 @@ const SCAN_BYTES_MAX: usize = 4 << 20;
 const STEP: usize = 16;
 
 /// Answers with a page.
-pub(crate) async fn list(node: Arc<Node>, list: List, due: Due) -> Reply {
-    match try_list(&node, &list, due).await {
+pub(crate) async fn list(coordinator: &Arc<Coordinator>, list: &List, due: Due) -> Reply {
+    match try_list(coordinator, list, due).await {
         Ok(listed) => Reply::Listed(listed),
         Err(failure) => failed(failure),
     }
 }
 
-async fn try_list(node: &Arc<Node>, list: &List, due: Due) -> Result<Listed, Failure> {
+async fn try_list(
+    coordinator: &Arc<Coordinator>,
+    list: &List,
+    due: Due,
+) -> Result<Listed, Failure> {
     let page = PageToken::decode(&list.page, due.bucket, &list.prefix)
         .map_err(|error| Failure::refused(ErrorCode::BadPage, error.to_string()))?;
-    let count = node.view().partitions().count();
+    let count = coordinator.cluster.view().partitions().count();
     let limit = usize::from(list.limit).clamp(1, LIST_KEYS_MAX);
-    let started = node.clock().now();
+    let started = coordinator.clock.now();
     let half = started + due.deadline.saturating_duration_since(started) / 2;
     let (mut keys, mut scanned, mut at) = (Vec::new(), 0, page);
     while u32::from(at.partition) < count {
         let partition = Partition(at.partition);
-        let side = side_by_side(node, list, partition, &at.after, due).await?;
+        let side = side_by_side(coordinator, list, partition, &at.after, due).await?;
         scanned += side.looked_at;
         let mut cut = None;
         for (row, alive) in side.rows {
@@ -77,7 +81,7 @@ async fn try_list(node: &Arc<Node>, list: &List, due: Due) -> Result<Listed, Fai
             }
             (None, None) => PageToken { partition: at.partition + 1, after: Bytes::new() },
         };
-        if keys.len() == limit || scanned >= PAGE_ROWS_MAX || node.clock().now() >= half {
+        if keys.len() == limit || scanned >= PAGE_ROWS_MAX || coordinator.clock.now() >= half {
             break;
         }
     }
@@ -99,16 +103,16 @@ struct Side {
 }
 
 async fn side_by_side(
-    node: &Arc<Node>,
+    coordinator: &Arc<Coordinator>,
     list: &List,
     partition: Partition,
     after: &Bytes,
     due: Due,
 ) -> Result<Side, Failure> {
     // any key of the partition stands for its owners
-    let place = Place::of_partition(node, due.bucket, partition)?;
+    let place = Place::of_partition(&coordinator.replica, due.bucket, partition)?;
     let quorum = super::quorum(&list.quorum, &place)?;
-    let answers = ask_enough(node, &place, &quorum, after, due).await?;
+    let answers = ask_enough(&coordinator.replica, &place, &quorum, after, due).await?;
     let looked_at = answers.values().map(|answer| answer.looked_at).sum();
     let ends = answers.values().filter(|answer| !answer.last.is_empty());
     let complete_to: Option<Bytes> = ends.map(|answer| answer.last.clone()).min();
@@ -135,7 +139,7 @@ async fn side_by_side(
         let agree = all_say_so && said.iter().all(|(_, one)| one.digest == first.digest);
         let alive = match agree {
             true => first.alive,
-            false => has_value(node, &place, quorum, &row, due).await?,
+            false => has_value(coordinator, &place, quorum, &row, due).await?,
         };
         all.push((row, alive));
     }
@@ -144,7 +148,7 @@ async fn side_by_side(
 
 /// Reads a key of which owners say different things.
 async fn has_value(
-    node: &Arc<Node>,
+    coordinator: &Arc<Coordinator>,
     place: &Place,
     quorum: Quorum,
     row: &Bytes,
@@ -154,13 +158,13 @@ async fn has_value(
     let place = Place { key, row: row.clone(), ..place.clone() };
     let to_know = atoll_antientropy::Context::new();
     let reader = Reader { quorum, repair: Repair::Async, in_session: false, to_know };
-    let state = read_state(node, &place, reader, due).await?.state;
-    Ok(state.has_value(node.clock().wall_ms()))
+    let state = read_state(coordinator, &place, reader, due).await?.state;
+    Ok(state.has_value(coordinator.clock.wall_ms()))
 }
 
 /// The answers of r owners, in each owner set if the partition moves; those of owners in doubt beside them.
 async fn ask_enough(
-    node: &Arc<Node>,
+    replica: &LocalReplica,
     place: &Place,
     quorum: &Quorum,
     after: &Bytes,
@@ -169,8 +173,8 @@ async fn ask_enough(
     let owners = place.owners_to_read(quorum.n());
     let (mut order, sets) = (owners.all(), owners.sets());
     order.sort_by_key(|owner| {
-        let (state, distance) = node.failure_detector().rank(*owner);
-        (*owner != node.id(), state, distance)
+        let (state, distance) = replica.cluster.failure_detector.rank(*owner);
+        (*owner != replica.cluster.id, state, distance)
     });
     let mut answers: BTreeMap<NodeId, Scanned> = BTreeMap::new();
     let mut tried: BTreeSet<NodeId> = BTreeSet::new();
@@ -203,7 +207,7 @@ async fn ask_enough(
             return Ok(answers);
         }
         tried.extend(&wanted);
-        let asked = wanted.into_iter().map(|owner| ask(node, place, owner, after, due));
+        let asked = wanted.into_iter().map(|owner| ask(replica, place, owner, after, due));
         answers.extend(join_all(asked).await.into_iter().flatten());
     }
 }
@@ -218,7 +222,7 @@ fn have_all_told(place: &Place, answers: &BTreeMap<NodeId, Scanned>) -> bool {
 
 /// The answer of one owner; none if it gives none.
 async fn ask(
-    node: &Arc<Node>,
+    replica: &LocalReplica,
     place: &Place,
     owner: NodeId,
     after: &Bytes,
@@ -226,14 +230,15 @@ async fn ask(
 ) -> Option<(NodeId, Scanned)> {
     let limit = u16::try_from(SCAN_ROWS_MAX).expect("it fits");
     let asked = Scan { partition: place.partition.0, after: after.clone(), limit };
-    let envelope = place.envelope(node, due);
-    let reply = match owner == node.id() {
-        true => scan(node, &envelope, &asked),
-        false if node.failure_detector().is_down(owner) => return None,
+    let envelope = place.envelope(&replica.cluster, due);
+    let reply = match owner == replica.cluster.id {
+        true => scan(replica, &envelope, &asked),
+        false if replica.cluster.failure_detector.is_down(owner) => return None,
         false => {
-            let call = node.transport().call(owner, Lane::Bulk, envelope, Request::Scan(asked));
+            let call =
+                replica.cluster.transport.call(owner, Lane::Bulk, envelope, Request::Scan(asked));
             let answer = tokio::time::timeout_at(due.deadline, call).await.ok()?;
-            node.failure_detector().learn(owner, &answer);
+            replica.cluster.failure_detector.learn(owner, &answer);
             answer.ok()?.1
         }
     };
@@ -244,34 +249,34 @@ async fn ask(
 }
 
 /// An owner's part: what it holds of a bucket in a partition, from a row on.
-pub(crate) fn scan(node: &Local, envelope: &Envelope, scan: &Scan) -> Reply {
-    match try_scan(node, envelope.bucket, envelope, scan) {
+pub(crate) fn scan(replica: &LocalReplica, envelope: &Envelope, scan: &Scan) -> Reply {
+    match try_scan(replica, envelope.bucket, envelope, scan) {
         Ok(scanned) => Reply::Scanned(scanned),
         Err(failure) => failed(failure),
     }
 }
 
 fn try_scan(
-    node: &Local,
+    replica: &LocalReplica,
     bucket: BucketId,
     envelope: &Envelope,
     scan: &Scan,
 ) -> Result<Scanned, Failure> {
     let partition = Partition(scan.partition);
-    if !node.view().partitions().contains(partition) {
+    if !replica.cluster.view().partitions().contains(partition) {
         let detail = format!("there is no partition {partition}");
         return Err(Failure::refused(ErrorCode::Malformed, detail));
     }
-    fence::of_others(node, partition, envelope.epoch)?;
-    fence::owners_only(node, partition, bucket)?;
+    fence::of_others(&replica.cluster, partition, envelope.epoch)?;
+    fence::owners_only(replica, partition, bucket)?;
     let limit = usize::from(scan.limit).clamp(1, SCAN_ROWS_MAX);
-    let now_ms = node.clock().wall_ms();
+    let now_ms = replica.clock.wall_ms();
     let prefix = partition.0.to_be_bytes();
     let (mut found, mut looked_at, mut bytes) = (Vec::new(), 0, 0);
     let mut after = scan.after.clone();
     let last = loop {
         let behind = (!after.is_empty()).then_some(&after[..]);
-        let page = node.disk().scan(Space::Data, &prefix, behind, STEP);
+        let page = replica.disk.scan(Space::Data, &prefix, behind, STEP);
         let page = page.map_err(|error| replica::stopping(&error))?;
         let is_last = page.len() < STEP;
         for (row, value) in page {
@@ -296,8 +301,8 @@ fn try_scan(
         }
     };
     let doubt = match () {
-        () if !node.doubt().keys_of(partition, &scan.after, 1).is_empty() => Doubt::Damaged,
-        () if node.doubt().covers_partition(partition) => Doubt::Forgetful,
+        () if !replica.doubt.keys_of(partition, &scan.after, 1).is_empty() => Doubt::Damaged,
+        () if replica.doubt.covers_partition(partition) => Doubt::Forgetful,
         () => Doubt::No,
     };
     Ok(Scanned { last, looked_at, doubt, rows: Scanned::tail(&found) })

@@ -19,11 +19,13 @@ use super::{
     write::{Change, Planned},
 };
 use crate::{
-    collection::floors::{self, KeyFloor},
     membership::startup,
-    replica::{self, Before, fence},
+    mutation::{self, Mutation},
+    replica::{
+        self, Before, fence,
+        floors::{self, KeyFloor},
+    },
     storage::{commit::Ticket, record::Note, summary::Summary},
-    testing::mutation::{self, Mutation},
     threads::Scope,
 };
 
@@ -65,13 +67,16 @@ struct Size {
 impl Planned<'_> {
     /// Waits for counters, but not longer than the request has time: past that nothing may be begun.
     pub(super) async fn lease(&self) -> Result<(), Failure> {
-        let (waiting, partition) = (self.node.clone(), self.place.partition);
+        let (waiting, partition) =
+            (self.coordinator.replica.lifecycle.clone(), self.place.partition);
         let mut ready = Box::pin(async move { waiting.life().leases.ready(partition).await });
         match tokio::time::timeout_at(self.due.deadline, &mut ready).await {
             Ok(leased) => leased.map_err(|error| replica::stopping(&error)),
             Err(_) => {
                 // whoever comes next finds it leased
-                self.node.spawn_in(self.place.scope(), async move { drop(ready.await) });
+                self.coordinator
+                    .tasks
+                    .spawn_in(self.place.scope(), async move { drop(ready.await) });
                 let detail = "the disk was slower than the request's time, nothing was begun";
                 Err(Failure::refused(ErrorCode::DeadlinePassed, detail))
             }
@@ -80,7 +85,7 @@ impl Planned<'_> {
 
     /// What the coordinator's own copy knows.
     pub(super) fn own_context(&self) -> Result<Context, Failure> {
-        match self.node.disk().outline(&self.place.row) {
+        match self.coordinator.replica.disk.outline(&self.place.row) {
             Some(own) if self.seat == Seat::Owner => Ok(own.part.context().clone()),
             _ => Ok(self
                 .own_copy(|_| None)?
@@ -91,7 +96,7 @@ impl Planned<'_> {
     /// The floor of the own copy. A hint has none.
     pub(super) fn own_floor(&self) -> KeyFloor {
         match self.seat {
-            Seat::Owner => KeyFloor::of(self.node, &self.place.row),
+            Seat::Owner => KeyFloor::of(&self.coordinator.replica, &self.place.row),
             Seat::StandsInFor(_) => KeyFloor::default(),
         }
     }
@@ -101,11 +106,11 @@ impl Planned<'_> {
         &self,
         enough: impl FnOnce(CausalPart) -> Option<State>,
     ) -> Result<Option<Before>, Failure> {
-        let (node, row) = (self.node, &self.place.row);
+        let (coordinator, row) = (self.coordinator, &self.place.row);
         let copy = match self.seat {
-            Seat::Owner => replica::before(node, row, enough),
+            Seat::Owner => replica::before(&coordinator.replica, row, enough),
             Seat::StandsInFor(owner) => {
-                node.hints().read(owner, row).map(|own| own.record().map(Before::from))
+                coordinator.replica.hints.read(owner, row).map(|own| own.record().map(Before::from))
             }
         };
         copy.map_err(|error| replica::stopping(&error))
@@ -122,7 +127,7 @@ impl Planned<'_> {
     }
 
     /// The key's turn: no await in here, so no other step reads the record between our read and our write.
-    /// (`too_early` is a deliberate bug's: see [`Mutation::DotOutsideTurn`](crate::testing::mutation::Mutation::DotOutsideTurn).)
+    /// (`too_early` is a deliberate bug's: see [`Mutation::DotOutsideTurn`](crate::mutation::Mutation::DotOutsideTurn).)
     pub(super) fn take_turn(
         &self,
         prior: PriorRead,
@@ -157,7 +162,7 @@ impl Planned<'_> {
         // a change that is refused from here on leaves its counter unused: nothing carries it
         let seen = prior.seen.map(|seen| floor.without_collected(seen, &state));
         let delta = self.delta(&state, seen.as_ref(), event)?;
-        let read_at_ms = self.change.request.returning.then(|| self.node.clock().wall_ms());
+        let read_at_ms = self.change.request.returning.then(|| self.coordinator.clock.wall_ms());
         let shown = read_at_ms.map(|now_ms| (state.read(now_ms), now_ms));
         state.join(delta.clone());
         let returned = shown.map(|(before, now_ms)| returned(&before, &state.read(now_ms)));
@@ -173,17 +178,20 @@ impl Planned<'_> {
     /// Whether the change may still be made here: much may have happened while we waited for counters.
     fn may_begin(&self) -> Result<(), Failure> {
         // what is not ours any more must not get an event here
-        fence::of_own(self.node, self.place.partition, self.place.epoch())?;
-        self.node.buckets().living(self.place.bucket)?; // and what was dropped gets none at all
+        fence::of_own(&self.coordinator.cluster, self.place.partition, self.place.epoch())?;
+        self.coordinator.replica.buckets.living(self.place.bucket)?; // and what was dropped gets none at all
         // an event that only the others keep could be claimed, and so erased, by our next one after an orderly stop
-        self.node.takes_change(self.change.operation.only_removes())
+        self.coordinator.replica.takes_change(self.change.operation.only_removes())
     }
 
     /// Whether its user may begin the sessions that the change would begin in a crowded counter.
     fn takes_sessions(&self, state: &State) -> Result<(), Failure> {
-        let (node, user) = (self.node, self.change.request.user);
+        let (coordinator, user) = (self.coordinator, self.change.request.user);
         let scarce = state.scarce_sessions(&self.change.operation);
-        if scarce == 0 || user == 0 || node.session_quotas().take(user, &self.place.row, scarce) {
+        if scarce == 0
+            || user == 0
+            || coordinator.session_quotas.take(user, &self.place.row, scarce)
+        {
             return Ok(());
         }
         let detail = format!(
@@ -203,27 +211,29 @@ impl Planned<'_> {
         state: &State,
         seen: Option<&Context>,
     ) -> Result<(Event, DotNote), Failure> {
-        let (node, partition) = (self.node, self.place.partition);
-        let Some(counter) = node.life().leases.take(partition) else {
+        let (coordinator, partition) = (self.coordinator, self.place.partition);
+        let Some(counter) = coordinator.replica.lifecycle.life().leases.take(partition) else {
             return Err(replica::overloaded()); // 65,536 others were faster since we looked
         };
-        let (mut event, note) = node.standing(partition).event(note, counter);
+        let (mut event, note) =
+            coordinator.replica.lifecycle.standing(partition).event(note, counter);
         if mutation::is_on(Mutation::ExtendFromRecord) {
             let own = state.context().iter().filter(|known| known.actor == event.actor);
             event.after = own.last().map_or(0, |known| known.hi);
         }
         let known = |context: &Context| context.contains(&event.dot());
-        let is_known_here =
-            known(state.context()) || floors::is_fenced(node, &self.place.row, &event.dot());
+        let is_known_here = known(state.context())
+            || floors::is_fenced(&coordinator.replica, &self.place.row, &event.dot());
         if !is_known_here && !seen.is_some_and(known) {
             return Ok((event, note));
         }
         let why = format!("{} was given out before", event.dot());
         // this ends the key's turn, and another key may be first
-        let renewed = Scope::Node.run(|| match node.actor() == Some(event.actor) {
-            true => startup::begin_anew(node, &why).map(drop),
-            false => Ok(()),
-        });
+        let renewed =
+            Scope::Node.run(|| match coordinator.replica.lifecycle.actor() == Some(event.actor) {
+                true => startup::begin_anew(&coordinator.replica, &why).map(drop),
+                false => Ok(()),
+            });
         renewed.map_err(|error| replica::stopping(&error))?;
         Err(match is_known_here {
             true => Failure::refused(ErrorCode::StaleView, why), // planned again, and then as somebody new
@@ -232,7 +242,7 @@ impl Planned<'_> {
                 format!(
                     "the context knows of a change that {} has not made: it was given out before data were restored. Read the \
                      key again, and put with the context that comes with it",
-                    node.id()
+                    coordinator.cluster.id
                 ),
             ),
         })
@@ -247,8 +257,8 @@ impl Planned<'_> {
                 false => state.expire(wall_ms, &event).ok_or_else(nothing),
             };
         }
-        let wall_ms = self.node.clock().wall_ms();
-        let at = self.node.hybrid_clock().stamp(wall_ms);
+        let wall_ms = self.coordinator.clock.wall_ms();
+        let at = self.coordinator.cluster.hybrid_clock.stamp(wall_ms);
         let stamp = Stamp { event, at, wall_ms, operation: self.due.operation };
         let operation = &self.change.operation;
         mutation::wrong_delta(state, operation, seen, &stamp)
@@ -286,16 +296,24 @@ impl Planned<'_> {
         summary: Option<Summary>,
         state: &State,
     ) -> Result<Ticket, Failure> {
-        let (node, row) = (self.node, &self.place.row);
+        let (coordinator, row) = (self.coordinator, &self.place.row);
         match self.seat {
             Seat::Owner => {
                 let ack = own_ack(&self.quorum);
-                Ok(replica::store(node, row, Some(&Note::Dot(*note)), summary, state, ack))
+                Ok(replica::store(
+                    &coordinator.replica,
+                    row,
+                    Some(&Note::Dot(*note)),
+                    summary,
+                    state,
+                    ack,
+                ))
             }
             Seat::StandsInFor(owner) => {
-                let kept = node.hints().put(owner, row, Some(&Note::Dot(*note)), state);
+                let kept =
+                    coordinator.replica.hints.put(owner, row, Some(&Note::Dot(*note)), state);
                 let kept = kept.map_err(|error| replica::stopping(&error))?;
-                kept.ok_or_else(|| replica::hints_full(node, owner))
+                kept.ok_or_else(|| replica::hints_full(&coordinator.cluster, owner))
             }
         }
     }

@@ -12,16 +12,18 @@ use atoll_wire::{
 };
 use futures_util::future::join_all;
 
-use super::{get::get, write::write};
+use super::{Coordinator, get::get, write::write};
 use crate::{
-    coordinate::trace::{Traced, Tracing},
-    membership::permissions,
-    node::{Due, Node},
+    replica::permissions,
+    request::{
+        Due, failed,
+        trace::{Traced, Tracing},
+    },
 };
 
 /// Answers all of them, each with its own outcome.
 pub(crate) async fn many(
-    node: Arc<Node>,
+    coordinator: &Arc<Coordinator>,
     caller: Caller,
     many: Many,
     due: Due,
@@ -29,25 +31,26 @@ pub(crate) async fn many(
 ) -> Reply {
     let Some(requests) = many.read() else {
         let detail = format!("these bytes are no requests, or more than {MANY_MAX}");
-        return crate::node::failed(Failure::refused(ErrorCode::Malformed, detail));
+        return failed(Failure::refused(ErrorCode::Malformed, detail));
     };
-    let may = |right| permissions::may(&node, &caller, right, due.bucket);
+    let may = |right| permissions::may(&coordinator.permissions, &caller, right, due.bucket);
     let (may_read, may_write) = (may(Right::Read), may(Right::Write));
     let replies = join_all(requests.into_iter().map(|One { operation, ask }| {
         let may = if matches!(ask, Ask::Write(_)) { &may_write } else { &may_read };
-        let refused = may.clone().err().map(crate::node::failed);
-        let (node, caller) = (node.clone(), caller.clone());
+        let refused = may.clone().err().map(failed);
+        let (coordinator, caller) = (coordinator.clone(), caller.clone());
         let (Ask::Write(Write { key, .. }) | Ask::Get(Get { key, .. })) = &ask;
-        Box::pin(node.scope_of(due.bucket, key).around(async move {
-            let tracing = trace.then(|| Tracing::begin(&node, node.clock().now()));
+        Box::pin(coordinator.cluster.scope_of(due.bucket, key).around(async move {
+            let tracing =
+                trace.then(|| Tracing::begin(&coordinator.traces, coordinator.clock.now()));
             let traced = tracing.as_ref().map_or(Traced::No, Tracing::traced);
             let due = Due { operation, traced, ..due };
             let reply = match (refused, ask) {
                 (Some(refused), _) => refused,
                 (None, Ask::Write(change)) => {
-                    write(node, permissions::of_user(&caller, change), due).await
+                    write(coordinator, permissions::of_user(&caller, change), due).await
                 }
-                (None, Ask::Get(read)) => get(node, read, due).await,
+                (None, Ask::Get(read)) => get(coordinator, read, due).await,
             };
             match tracing {
                 Some(tracing) => tracing.end(reply),
@@ -64,10 +67,7 @@ fn fitting(replies: Vec<Reply>) -> Vec<Reply> {
     let short = |reply| match reply {
         Reply::Found(found) if found.reading.len() > left => {
             let detail = "the answers are too long for one frame; read this key alone";
-            crate::node::failed(Failure {
-                retry_after_ms: 1,
-                ..Failure::refused(ErrorCode::Overloaded, detail)
-            })
+            failed(Failure { retry_after_ms: 1, ..Failure::refused(ErrorCode::Overloaded, detail) })
         }
         Reply::Found(found) => {
             left -= found.reading.len();

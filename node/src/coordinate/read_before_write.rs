@@ -40,7 +40,7 @@ impl Planned<'_> {
         let mut to_know = after.clone();
         if self.context.is_empty() && takes_away {
             let found = self.read_enough(to_know.clone()).await?;
-            self.node.note(self.due, Deed::ReadFirst);
+            self.coordinator.traces.note(self.due, Deed::ReadFirst);
             return Ok(PriorRead {
                 seen: Some(found.state.context().clone()),
                 others: Some(found),
@@ -55,7 +55,7 @@ impl Planned<'_> {
         }
         let others = self.read_beyond(&to_know).await?;
         if others.is_some() {
-            self.node.note(self.due, Deed::ReadFirst);
+            self.coordinator.traces.note(self.due, Deed::ReadFirst);
         }
         let seen = (!self.context.is_empty()).then(|| self.context.clone());
         Ok(PriorRead { others, seen, after, to_know })
@@ -67,7 +67,7 @@ impl Planned<'_> {
         let r = Level::Count(self.quorum.r().max(n - w + 1));
         let quorum = self.read_quorum(r, false)?;
         let reader = Reader { quorum, repair: Repair::Async, in_session: false, to_know };
-        let found = Box::pin(read_state(self.node, &self.place, reader, self.due)).await;
+        let found = Box::pin(read_state(self.coordinator, &self.place, reader, self.due)).await;
         let found = found.map_err(before_the_removal)?;
         // as of 1970, when nothing had expired: what nobody is shown any more still takes room, and can be deleted
         if matches!(self.change.operation, Operation::Clear) && !found.state.has_value(0) {
@@ -89,7 +89,8 @@ impl Planned<'_> {
         let quorum = self.read_quorum(Level::Count(1), self.quorum.sloppy())?;
         let to_know = to_know.clone();
         let reader = Reader { quorum, repair: Repair::None, in_session: false, to_know };
-        let read = Box::pin(read_state(self.node, &self.place, reader, self.due)).await.map(Some);
+        let read =
+            Box::pin(read_state(self.coordinator, &self.place, reader, self.due)).await.map(Some);
         read.map_err(|failure| Failure {
             detail: format!("nothing was changed: {}", failure.detail),
             ..failure

@@ -24,7 +24,7 @@ use futures_util::{
 use tokio::time::Instant;
 
 use super::{
-    LEFT_BEHIND, LOST_PATIENCE, PLANS_MAX, Place, SILENCE_SHARE,
+    Coordinator, LEFT_BEHIND, LOST_PATIENCE, PLANS_MAX,
     fallbacks::Fallbacks,
     local_write::{Seat, Turn, own_ack},
     planned_in_vain,
@@ -33,16 +33,15 @@ use super::{
     write::Planned,
 };
 use crate::{
-    coordinate::peer_latency::Leg,
-    node::{Due, Node},
-    replica::{self, fence},
+    mutation::{self, Mutation},
+    replica::{self, fence, place::Place},
+    request::{Due, SILENCE_SHARE, peer_latency::Leg},
     storage::commit::Ticket,
-    testing::mutation::{self, Mutation},
 };
 
 /// The delta on its way to all owners.
 pub(super) struct Replication {
-    node: Arc<Node>,
+    coordinator: Arc<Coordinator>,
     place: Place,
     quorum: Quorum,
     due: Due,
@@ -106,16 +105,16 @@ impl Replication {
         tracker: ResponseTracker,
         fallbacks: Fallbacks,
     ) -> Box<Self> {
-        let Planned { node, due, place, quorum, seat, context, session, .. } = write;
+        let Planned { coordinator, due, place, quorum, seat, context, session, .. } = write;
         let Turn { event, delta, on_disk, returned } = turn;
-        let now = node.clock().now();
+        let now = coordinator.clock.now();
         let patience = due.deadline.saturating_duration_since(now) / SILENCE_SHARE;
         let asked = match seat {
             Seat::Owner => own_ack(&quorum),
             Seat::StandsInFor(_) => Ack::Durable,
         };
         let mut replication = Box::new(Replication {
-            node: node.clone(),
+            coordinator: coordinator.clone(),
             place,
             quorum,
             due,
@@ -147,7 +146,7 @@ impl Replication {
 
     /// Waits for our own copy, if we keep one that counts (without a ticket it could not be kept), and asks everybody else.
     fn begin(&mut self, own: Option<(Seat, Ack, Option<Ticket>)>) {
-        let me = self.node.id();
+        let me = self.coordinator.cluster.id;
         let own_seat = own.as_ref().map(|(seat, ..)| seat.of(me));
         if let Some((seat, asked, on_disk)) = own {
             let who = match seat {
@@ -159,19 +158,19 @@ impl Replication {
                 }
             };
             self.steps.push(match on_disk {
-                Some(on_disk) => own_step(&self.node, who, asked, on_disk),
+                Some(on_disk) => own_step(&self.coordinator, who, asked, on_disk),
                 None => {
                     Box::pin(async move { Step { who, asked, outcome: Err(Refusal::Refused) } })
                 }
             });
             self.fsyncs += u8::from(asked == Ack::Durable);
         }
-        let now = self.node.clock().now();
+        let now = self.coordinator.clock.now();
         for owner in self.tracker.owners() {
             if owner == me {
                 continue;
             }
-            if self.node.failure_detector().is_down(owner) {
+            if self.coordinator.cluster.failure_detector.is_down(owner) {
                 self.tracker.note(owner, Outcome::Down, now);
                 self.tracker.count(owner, Vote::Refused);
                 if Some(owner) != own_seat {
@@ -185,17 +184,17 @@ impl Replication {
 
     /// Whether the partition has changed since this was planned.
     fn is_stale(&self) -> bool {
-        fence::of_own(&self.node, self.place.partition, self.place.epoch()).is_err()
+        fence::of_own(&self.coordinator.cluster, self.place.partition, self.place.epoch()).is_err()
     }
 
     /// Begins again among the owners of the present view, with the event that we made. Hints of ours stay: they are states.
     fn plan_anew(&mut self) {
-        let (node, from) = (self.node.clone(), self.place.epoch());
-        self.place = self.place.anew(&node);
+        let (coordinator, from) = (self.coordinator.clone(), self.place.epoch());
+        self.place = self.place.anew(&coordinator.cluster);
         self.queued = None;
-        node.note(self.due, Deed::PlannedAnew);
+        coordinator.traces.note(self.due, Deed::PlannedAnew);
         tracing::debug!(%from, to = %self.place.epoch(), "a write is planned anew");
-        self.tracker = self.tracker.anew(&node, &self.place, &self.quorum);
+        self.tracker = self.tracker.anew(&coordinator.cluster, &self.place, &self.quorum);
         self.steps.clear();
         self.fsyncs = 0;
         self.only_written.clear();
@@ -203,15 +202,15 @@ impl Replication {
         self.outdated.clear();
         self.kept_in_vain = 0;
         self.left_behind = false;
-        self.fallbacks = Fallbacks::beside(&node, &self.place, &self.quorum);
+        self.fallbacks = Fallbacks::beside(&coordinator.cluster, &self.place, &self.quorum);
         let owners = self.tracker.owners();
         self.hinted.retain(|owner| owners.contains(owner));
         for owner in &self.hinted {
             self.steps.push(own_step(
-                &node,
+                &coordinator,
                 Who::Hint(*owner),
                 Ack::Durable,
-                node.disk().settled(),
+                coordinator.replica.disk.settled(),
             ));
         }
         let own = self.own_part();
@@ -221,14 +220,14 @@ impl Replication {
     /// Our own copy in a new plan: that of an owner if we are one now, or once more the hint of a fallback. What a former
     /// owner holds has no vote; it hands it over with everything else of the partition.
     fn own_part(&mut self) -> Option<(Seat, Ack, Option<Ticket>)> {
-        let (node, row) = (&self.node, &self.place.row);
-        let (seat, kept) = if self.tracker.owners().contains(&node.id()) {
-            let joined = replica::join(node, row, self.delta.clone(), Ack::Durable);
+        let (coordinator, row) = (&self.coordinator, &self.place.row);
+        let (seat, kept) = if self.tracker.owners().contains(&coordinator.cluster.id) {
+            let joined = replica::join(&coordinator.replica, row, self.delta.clone(), Ack::Durable);
             (Seat::Owner, joined.ok())
         } else {
             let Seat::StandsInFor(_) = self.seat else { return None };
             let owner = self.place.first_owner();
-            let kept = node.hints().keep(owner, row, &self.delta.state);
+            let kept = coordinator.replica.hints.keep(owner, row, &self.delta.state);
             (Seat::StandsInFor(owner), kept.ok().flatten())
         };
         self.seat = seat;
@@ -247,12 +246,17 @@ impl Replication {
 
     fn ask(&mut self, owner: NodeId, ack: Ack) {
         self.fsyncs += u8::from(ack == Ack::Durable);
-        let step = if owner == self.node.id() {
-            own_step(&self.node, Who::Owner(owner), ack, self.node.disk().settled())
+        let step = if owner == self.coordinator.cluster.id {
+            own_step(
+                &self.coordinator,
+                Who::Owner(owner),
+                ack,
+                self.coordinator.replica.disk.settled(),
+            )
         } else {
-            self.node.note_with(self.due, Deed::Sent, owner);
+            self.coordinator.traces.note_with(self.due, Deed::Sent, owner);
             other_step(
-                &self.node,
+                &self.coordinator,
                 Who::Owner(owner),
                 &self.place,
                 self.replicate(ack, None),
@@ -293,13 +297,13 @@ impl Replication {
             while let Some(Some(step)) = self.steps.next().now_or_never() {
                 self.count(step); // came together with the last one: the receipt shall tell
             }
-            let in_time = self.node.clock().now() < self.due.deadline;
+            let in_time = self.coordinator.clock.now() < self.due.deadline;
             if !self.is_stale() || !in_time || plan == PLANS_MAX {
                 break;
             }
             self.plan_anew();
         }
-        self.node.note(self.due, Deed::Decided);
+        self.coordinator.traces.note(self.due, Deed::Decided);
         if self.is_stale() {
             return Err(self.in_vain());
         }
@@ -312,21 +316,21 @@ impl Replication {
             Verdict::Lost => self.hear_the_rest().await,
             Verdict::Pending => self.tracker.time_is_over(),
         }
-        let receipt = self.tracker.receipt(&self.node, &self.quorum);
+        let receipt = self.tracker.receipt(&self.coordinator.cluster, &self.quorum);
         // never more than the client has been shown, and its own event
         let event = self.event;
         let (mut known, session) = (std::mem::take(&mut self.context), self.session.take());
         known.add(&event);
         let session = session.map(|mut session| {
             session.join(&known);
-            self.place.seal(&self.node, &session, &[event.dot()])
+            self.place.seal(&self.coordinator.cluster, &session, &[event.dot()])
         });
         if mutation::is_on(Mutation::ReplyWithRecord)
-            && let Ok(Some(record)) = replica::read(&self.node, &self.place.row)
+            && let Ok(Some(record)) = replica::read(&self.coordinator.replica, &self.place.row)
         {
             known.join(record.state.context());
         }
-        let context = self.place.seal(&self.node, &known, &[event.dot()]);
+        let context = self.place.seal(&self.coordinator.cluster, &known, &[event.dot()]);
         let answer = match verdict {
             Verdict::Won => {
                 let dot = self.dot();
@@ -338,8 +342,8 @@ impl Replication {
             Verdict::Pending => Err(self.not_met(ErrorCode::DeadlinePassed, receipt)),
         };
         if !self.steps.is_empty() {
-            let node = self.node.clone();
-            node.spawn_in(self.place.scope(), self.finish());
+            let coordinator = self.coordinator.clone();
+            coordinator.tasks.spawn_in(self.place.scope(), self.finish());
         }
         answer
     }
@@ -362,7 +366,7 @@ impl Replication {
     /// has too much to do would otherwise write everything twice, and be slower still. So whoever has just stored something else is
     /// busy, not silent, and gets as much time again.
     fn give_up_the_silent(&mut self) {
-        let (me, lately) = (self.node.id(), self.silence_ends - self.patience / 2);
+        let (me, lately) = (self.coordinator.cluster.id, self.silence_ends - self.patience / 2);
         let is_first = !std::mem::replace(&mut self.was_patient, true);
         self.silence_ends += self.patience;
         if !self.tracker.tally.is_pending() {
@@ -371,11 +375,11 @@ impl Replication {
         for owner in std::mem::take(&mut self.only_written) {
             self.ask(owner, Ack::Durable); // whoever was to fsync may be silent
         }
-        let liveness = self.node.failure_detector();
+        let liveness = &self.coordinator.cluster.failure_detector;
         let may_take = |node| node == me || (is_first && liveness.has_stored_since(node, lately));
         for (node, owner) in self.tracker.give_up(may_take) {
-            self.node.note_with(self.due, Deed::GivenUp, node);
-            self.node.failure_detector().silent(node);
+            self.coordinator.traces.note_with(self.due, Deed::GivenUp, node);
+            self.coordinator.cluster.failure_detector.silent(node);
             if node != owner {
                 self.ask_next_stand_in(owner);
             } else if self.quorum.sloppy() {
@@ -387,7 +391,7 @@ impl Replication {
     /// A lost write has still been applied somewhere. Waits a moment for the answers on their way, so that the error can
     /// say where.
     async fn hear_the_rest(&mut self) {
-        let until = self.due.deadline.min(self.node.clock().now() + LOST_PATIENCE);
+        let until = self.due.deadline.min(self.coordinator.clock.now() + LOST_PATIENCE);
         while let Ok(Some(step)) = tokio::time::timeout_at(until, self.steps.next()).await {
             self.count(step);
         }
@@ -408,7 +412,7 @@ impl Replication {
         for owner in self.tracker.owners() {
             // whoever owns the key no longer needs nothing, and whoever owns it since is brought it by the move
             let (partition, n) = (self.place.partition, self.place.bucket_n());
-            let still = self.node.view().owners(partition).first(n).contains(owner);
+            let still = self.coordinator.cluster.view().owners(partition).first(n).contains(owner);
             if still && !self.tracker.tally.has_acked(owner) {
                 self.hint(owner);
             }
@@ -417,22 +421,22 @@ impl Replication {
 
     /// For whoever wants to see each step, and for the measurements of our own disk.
     fn note(&mut self, step: &Step, now: Instant) {
-        let (me, who) = (self.node.id(), step.who);
+        let (me, who) = (self.coordinator.cluster.id, step.who);
         let (Who::Owner(from) | Who::StandIn(from, _)) = who else { return };
         match &step.outcome {
             Ok(_) if from == me => {
-                self.node.note(self.due, replica::reached(step.asked));
+                self.coordinator.traces.note(self.due, replica::reached(step.asked));
                 if let Some(queued) = self.queued.take() {
-                    self.node.peer_latencies().add(me, Leg::from(step.asked), now - queued);
+                    self.coordinator.peer_latencies.add(me, Leg::from(step.asked), now - queued);
                 }
             }
-            Ok(_) => self.node.note_with(self.due, Deed::Answered, from),
-            Err(_) => self.node.note_with(self.due, Deed::Refused, from),
+            Ok(_) => self.coordinator.traces.note_with(self.due, Deed::Answered, from),
+            Err(_) => self.coordinator.traces.note_with(self.due, Deed::Refused, from),
         }
     }
 
     fn count(&mut self, step: Step) {
-        let now = self.node.clock().now();
+        let now = self.coordinator.clock.now();
         self.note(&step, now);
         match (step.who, step.outcome, step.asked) {
             (Who::Owner(owner), Ok(kept), asked)
@@ -512,13 +516,19 @@ impl Replication {
 
     /// Asks the next fallback to stand in for this owner; if there is none, the owner gets a hint from us.
     fn ask_next_stand_in(&mut self, owner: NodeId) {
-        match self.fallbacks.next(&self.node) {
+        match self.fallbacks.next(&self.coordinator.cluster) {
             Some(fallback) => {
                 self.tracker.stands_in(fallback, owner);
                 let who = Who::StandIn(fallback, owner);
                 let replicate = self.replicate(Ack::Durable, Some(owner));
-                self.node.note_with(self.due, Deed::SentToFallback, fallback);
-                self.steps.push(other_step(&self.node, who, &self.place, replicate, self.due));
+                self.coordinator.traces.note_with(self.due, Deed::SentToFallback, fallback);
+                self.steps.push(other_step(
+                    &self.coordinator,
+                    who,
+                    &self.place,
+                    replicate,
+                    self.due,
+                ));
             }
             None => {
                 if !self.tracker.may_be_stood_in_for(owner) {
@@ -531,18 +541,19 @@ impl Replication {
 
     /// Keeps the delta for an owner that missed it.
     fn hint(&mut self, owner: NodeId) {
-        if owner == self.node.id() || !self.hinted.insert(owner) {
+        if owner == self.coordinator.cluster.id || !self.hinted.insert(owner) {
             return; // our own disk failed and the node stops; or it is kept already
         }
-        if let Err(failure) = self.node.takes_change(self.delta.state.is_tombstone()) {
+        if let Err(failure) = self.coordinator.replica.takes_change(self.delta.state.is_tombstone())
+        {
             if failure.code == ErrorCode::ReadOnly {
                 self.tracker.unhinted(owner); // a hint takes room like any write
             }
             return;
         }
-        match self.node.hints().keep(owner, &self.place.row, &self.delta.state) {
+        match self.coordinator.replica.hints.keep(owner, &self.place.row, &self.delta.state) {
             Ok(Some(kept)) => {
-                self.steps.push(own_step(&self.node, Who::Hint(owner), Ack::Durable, kept));
+                self.steps.push(own_step(&self.coordinator, Who::Hint(owner), Ack::Durable, kept));
             }
             Ok(None) => self.tracker.unhinted(owner),
             Err(_) => {} // the own disk has failed; the node stops
@@ -560,10 +571,10 @@ impl Replication {
     /// The partition has changed once more, and there is no time, or patience, for another plan.
     fn in_vain(mut self: Box<Self>) -> Failure {
         self.tracker.time_is_over();
-        let receipt = Some(Box::new(self.tracker.receipt(&self.node, &self.quorum)));
+        let receipt = Some(Box::new(self.tracker.receipt(&self.coordinator.cluster, &self.quorum)));
         let (got, needed) = (self.tracker.acks(), self.quorum.w());
         let failure = Failure { got, needed, receipt, ..planned_in_vain(self.effect()) };
-        self.node.clone().spawn_in(self.place.scope(), self.finish());
+        self.coordinator.tasks.clone().spawn_in(self.place.scope(), self.finish());
         failure
     }
 

@@ -5,10 +5,12 @@ use atoll_wire::{Effect, ErrorCode, Failure, Outcome, Receipt, ReplicaReport};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use super::{Place, fallbacks::Fallbacks, micros, write::Planned};
+use super::{fallbacks::Fallbacks, write::Planned};
 use crate::{
-    node::Local,
-    testing::mutation::{self, Mutation},
+    cluster::Cluster,
+    mutation::{self, Mutation},
+    replica::place::Place,
+    request::micros,
 };
 
 /// The votes, and a line per replica for the receipt.
@@ -27,13 +29,16 @@ pub(crate) struct ResponseTracker {
 impl ResponseTracker {
     /// Opens the vote, unless it is known that it cannot be won. Then nothing has been applied anywhere.
     pub(super) fn open(write: &Planned<'_>, fallbacks: &mut Fallbacks) -> Result<Self, Failure> {
-        let Planned { node, place, quorum, seat, .. } = write;
-        let own_seat = seat.of(node.id());
-        let mut tracker = ResponseTracker::over(node, place, quorum, node.clock().now());
-        let down = |owner: &NodeId| *owner != node.id() && node.failure_detector().is_down(*owner);
+        let Planned { coordinator, place, quorum, seat, .. } = write;
+        let own_seat = seat.of(coordinator.cluster.id);
+        let mut tracker =
+            ResponseTracker::over(&coordinator.cluster, place, quorum, coordinator.clock.now());
+        let down = |owner: &NodeId| {
+            *owner != coordinator.cluster.id && coordinator.cluster.failure_detector.is_down(*owner)
+        };
         let mut hopeless = tracker.tally.clone();
         let away: Vec<NodeId> = tracker.owners().into_iter().filter(down).collect();
-        let spare = if away.is_empty() { 0 } else { fallbacks.reachable(node) };
+        let spare = if away.is_empty() { 0 } else { fallbacks.reachable(&coordinator.cluster) };
         for owner in &away {
             hopeless.add(*owner, Vote::Refused);
         }
@@ -41,7 +46,7 @@ impl ResponseTracker {
             hopeless.add_stand_in(owner, Vote::Refused);
         }
         if hopeless.outcome() == Verdict::Lost {
-            return Err(tracker.hopeless(node, quorum));
+            return Err(tracker.hopeless(&coordinator.cluster, quorum));
         }
         for report in &mut tracker.reports {
             report.outcome = Outcome::Pending;
@@ -50,17 +55,18 @@ impl ResponseTracker {
     }
 
     /// The vote of a change that has its event already, among the owners of a newer view. Nobody has been asked yet.
-    pub(crate) fn anew(&self, node: &Local, place: &Place, quorum: &Quorum) -> Self {
-        let mut tracker = ResponseTracker::over(node, place, quorum, self.started);
+    pub(crate) fn anew(&self, cluster: &Cluster, place: &Place, quorum: &Quorum) -> Self {
+        let mut tracker = ResponseTracker::over(cluster, place, quorum, self.started);
         for report in &mut tracker.reports {
             report.outcome = Outcome::Pending;
         }
         tracker
     }
 
-    fn over(node: &Local, place: &Place, quorum: &Quorum, started: Instant) -> Self {
+    fn over(cluster: &Cluster, place: &Place, quorum: &Quorum, started: Instant) -> Self {
         let owners = place.owners(quorum.n());
-        let down = |owner: &NodeId| *owner != node.id() && node.failure_detector().is_down(*owner);
+        let down =
+            |owner: &NodeId| *owner != cluster.id && cluster.failure_detector.is_down(*owner);
         ResponseTracker {
             tally: Tally::new(owners, quorum.of_write(), quorum.sloppy()),
             reports: owners
@@ -79,7 +85,7 @@ impl ResponseTracker {
         }
     }
 
-    fn hopeless(&self, node: &Local, quorum: &Quorum) -> Failure {
+    fn hopeless(&self, cluster: &Cluster, quorum: &Quorum) -> Failure {
         let owners = self.reports.len();
         let reachable =
             self.reports.iter().filter(|report| report.outcome != Outcome::Down).count();
@@ -101,7 +107,7 @@ impl ResponseTracker {
             detail: format!(
                 "{needed} and {reachable} of {owners} owners can be reached{rest}{both}"
             ),
-            receipt: Some(Box::new(self.receipt(node, quorum))),
+            receipt: Some(Box::new(self.receipt(cluster, quorum))),
         }
     }
 
@@ -222,10 +228,10 @@ impl ResponseTracker {
         }
     }
 
-    pub(crate) fn receipt(&self, node: &Local, quorum: &Quorum) -> Receipt {
+    pub(crate) fn receipt(&self, cluster: &Cluster, quorum: &Quorum) -> Receipt {
         Receipt {
             epoch: self.epoch,
-            coordinator: node.id().0,
+            coordinator: cluster.id.0,
             n: quorum.n(),
             needed: quorum.w(),
             owners_needed: quorum.pw(),

@@ -8,11 +8,10 @@ use atoll_ring::NodeId;
 use atoll_transport::{Boxed, CallError};
 use atoll_wire::{Ack, ErrorCode, Outcome, Replicate, Reply, Request};
 
-use super::Place;
+use super::Coordinator;
 use crate::{
-    coordinate::peer_latency::Leg,
-    node::{Due, Node},
-    replica::fence,
+    replica::{fence, place::Place},
+    request::{Due, peer_latency::Leg},
     storage::commit::Ticket,
 };
 
@@ -69,18 +68,23 @@ impl Refusal {
 }
 
 /// Waits for the own disk.
-pub(super) fn own_step(node: &Arc<Node>, who: Who, asked: Ack, ticket: Ticket) -> Boxed<Step> {
-    let node = node.clone();
+pub(super) fn own_step(
+    coordinator: &Arc<Coordinator>,
+    who: Who,
+    asked: Ack,
+    ticket: Ticket,
+) -> Boxed<Step> {
+    let coordinator = coordinator.clone();
     Box::pin(async move {
         let outcome = ticket.done().await.map_err(|_| Refusal::Unreachable);
-        let outcome = outcome.map(|()| Kept::of(node.may_be_outdated()));
+        let outcome = outcome.map(|()| Kept::of(coordinator.replica.lifecycle.may_be_outdated()));
         Step { who, asked, outcome }
     })
 }
 
 /// Asks another node, and learns from how it answers.
 pub(super) fn other_step(
-    node: &Arc<Node>,
+    coordinator: &Arc<Coordinator>,
     who: Who,
     place: &Place,
     replicate: Replicate,
@@ -88,26 +92,26 @@ pub(super) fn other_step(
 ) -> Boxed<Step> {
     let asked = replicate.ack;
     let (Who::Owner(to) | Who::StandIn(to, _) | Who::Hint(to)) = who;
-    let node = node.clone();
-    let envelope = place.envelope(&node, due);
-    let (planned, sent) = (place.epoch(), node.clock().now());
-    let call = node.ask(to, envelope, Request::Replicate(replicate));
+    let coordinator = coordinator.clone();
+    let envelope = place.envelope(&coordinator.cluster, due);
+    let (planned, sent) = (place.epoch(), coordinator.clock.now());
+    let call = coordinator.cluster.ask(to, envelope, Request::Replicate(replicate));
     Box::pin(async move {
         let answer = call.await;
-        node.failure_detector().learn(to, &answer);
+        coordinator.cluster.failure_detector.learn(to, &answer);
         let outcome = match answer {
             Ok((_, Reply::Replicated(done))) if done.durable || asked == Ack::Written => {
-                let now = node.clock().now();
-                node.peer_latencies().add(to, Leg::from(asked), now - sent);
-                node.failure_detector().stored(to, now);
-                node.note_of_others(due, done.trace);
+                let now = coordinator.clock.now();
+                coordinator.peer_latencies.add(to, Leg::from(asked), now - sent);
+                coordinator.cluster.failure_detector.stored(to, now);
+                coordinator.traces.note_of_others(due, done.trace);
                 Ok(Kept::of(done.may_be_outdated))
             }
             // somebody who knows less than we do is of no more use than one who is down
             Ok((epoch, Reply::Failed(failure)))
                 if failure.code == ErrorCode::StaleView && epoch > planned =>
             {
-                fence::catch_up(&node, to, epoch, due.deadline).await;
+                fence::catch_up(&coordinator.cluster, to, epoch, due.deadline).await;
                 Err(Refusal::Stale)
             }
             Ok((_, Reply::Failed(failure))) => Err(match failure.code {

@@ -24,13 +24,18 @@ use atoll_wire::{
 use bytes::Bytes;
 
 use super::{
-    HOP_LIMIT, PLANS_MAX, Place, fallbacks::Fallbacks, forward::Forward, local_write::Seat,
-    planned_in_vain, replicate::Replication, response_tracker::ResponseTracker, trace::Traced,
+    Coordinator, PLANS_MAX, fallbacks::Fallbacks, forward::Forward, local_write::Seat,
+    planned_in_vain, replicate::Replication, response_tracker::ResponseTracker,
 };
 use crate::{
-    node::{Due, Local, Node},
-    replica, strong,
-    testing::mutation::{self, Mutation},
+    mutation::{self, Mutation},
+    replica::{
+        self, LocalReplica,
+        place::{Place, check_value},
+        strong::is_strong,
+    },
+    request::{Due, HOP_LIMIT, failed, trace::Traced},
+    strong,
 };
 
 /// A change somebody wants.
@@ -42,13 +47,13 @@ pub(crate) struct Change {
 }
 
 impl Change {
-    fn of(request: Write, node: &Local, due: Due) -> Result<Self, Failure> {
+    fn of(request: Write, replica: &LocalReplica, due: Due) -> Result<Self, Failure> {
         let mut operation = Operation::decode(&request.operation).map_err(|error| {
             let detail = format!("the operation cannot be read: {error}");
             Failure::refused(ErrorCode::BadOperation, detail)
         })?;
         if let Operation::Put { expires_ms, .. } = &mut operation {
-            let of_bucket = || node.buckets().known(due.bucket)?.definition.properties.ttl_ms;
+            let of_bucket = || replica.buckets.known(due.bucket)?.definition.properties.ttl_ms;
             match request.ttl_ms.or_else(of_bucket) {
                 None => {} // as the operation says: a value that is put again keeps its end
                 Some(Write::FOR_EVER) => *expires_ms = None,
@@ -56,7 +61,7 @@ impl Change {
                     let detail = "a time to live is above 0 and at most a hundred years";
                     return Err(Failure::refused(ErrorCode::BadOperation, detail));
                 }
-                Some(ttl) => *expires_ms = Some(node.clock().wall_ms().saturating_add(ttl)),
+                Some(ttl) => *expires_ms = Some(replica.clock.wall_ms().saturating_add(ttl)),
             }
         }
         Ok(Change { request, operation, expired_by_ms: None })
@@ -70,39 +75,42 @@ impl Change {
 }
 
 /// Makes the change on `w` of the key's owners. Answers as soon as that is certain or has become impossible.
-pub(crate) async fn write(node: Arc<Node>, request: Write, due: Due) -> Reply {
-    let began = node.clock().now();
-    if strong::is_strong(&node, due.bucket) {
-        return Box::pin(strong::write::answer_to(node, request.into(), due)).await;
+pub(crate) async fn write(coordinator: Arc<Coordinator>, request: Write, due: Due) -> Reply {
+    let began = coordinator.clock.now();
+    if is_strong(&coordinator.replica, due.bucket) {
+        return Box::pin(strong::write::answer_to(&coordinator.strong, request.into(), due)).await;
     }
-    let outcome = match Change::of(request, &node, due) {
-        Ok(change) => try_write(&node, change, due).await,
+    let outcome = match Change::of(request, &coordinator.replica, due) {
+        Ok(change) => try_write(&coordinator, change, due).await,
         Err(failure) => Err(failure),
     };
     match outcome {
         Ok(Answer::Stored(stored)) => {
-            node.request_stats().wrote(node.clock().now() - began);
+            coordinator.request_stats.wrote(coordinator.clock.now() - began);
             Reply::Written(stored)
         }
         Ok(Answer::Elsewhere(reply)) => reply,
         Err(failure) => {
-            node.request_stats().missed(&failure);
-            crate::node::failed(failure)
+            coordinator.request_stats.missed(&failure);
+            failed(failure)
         }
     }
 }
 
 /// Deletes the expired values of a key that this node owns. The other owners hear of it as of any delete. Whether there were any,
 /// and the delete is fsynced.
-pub(crate) async fn expire(node: &Arc<Node>, bucket: BucketId, key: Bytes) -> bool {
-    let expired_by_ms = node.hybrid_clock().past_for_most_ms(&**node.clock(), node.others().len());
+pub(crate) async fn expire(coordinator: &Arc<Coordinator>, bucket: BucketId, key: Bytes) -> bool {
+    let expired_by_ms = coordinator
+        .cluster
+        .hybrid_clock
+        .past_for_most_ms(&*coordinator.clock, coordinator.cluster.others().len());
     let (w, sloppy) = (Some(Level::Count(1)), Some(false));
     let quorum = QuorumRequest { w, dw: w, sloppy, ..QuorumRequest::default() };
     let request = Write::new(key, quorum, &Operation::Clear);
     let change = Change { request, operation: Operation::Clear, expired_by_ms };
-    let deadline = node.clock().now() + HOP_LIMIT;
+    let deadline = coordinator.clock.now() + HOP_LIMIT;
     let due = Due { deadline, operation: 0, bucket, traced: Traced::No };
-    expired_by_ms.is_some() && try_write(node, change, due).await.is_ok()
+    expired_by_ms.is_some() && try_write(coordinator, change, due).await.is_ok()
 }
 
 enum Answer {
@@ -110,13 +118,17 @@ enum Answer {
     Elsewhere(Reply),
 }
 
-async fn try_write(node: &Arc<Node>, change: Change, due: Due) -> Result<Answer, Failure> {
+async fn try_write(
+    coordinator: &Arc<Coordinator>,
+    change: Change,
+    due: Due,
+) -> Result<Answer, Failure> {
     for _ in 0..PLANS_MAX {
-        match try_planned(node, &change, due).await {
+        match try_planned(coordinator, &change, due).await {
             Err(failure)
                 if failure.code == ErrorCode::StaleView
                     && failure.effect == Effect::NotApplied
-                    && node.clock().now() < due.deadline => {}
+                    && coordinator.clock.now() < due.deadline => {}
             outcome => return outcome,
         }
     }
@@ -125,7 +137,7 @@ async fn try_write(node: &Arc<Node>, change: Change, due: Due) -> Result<Answer,
 
 /// A write that is planned: where its key lives, what it needs, and what its writer has seen.
 pub(super) struct Planned<'a> {
-    pub(super) node: &'a Arc<Node>,
+    pub(super) coordinator: &'a Arc<Coordinator>,
     pub(super) change: &'a Change,
     pub(super) due: Due,
     pub(super) place: Place,
@@ -139,10 +151,14 @@ pub(super) struct Planned<'a> {
 }
 
 /// Makes the change as the present view says. Stale and not applied, if the view has changed before there was an event.
-async fn try_planned(node: &Arc<Node>, change: &Change, due: Due) -> Result<Answer, Failure> {
-    let mut write = Planned::of(node, change, due)?;
-    node.note(due, Deed::Planned);
-    if !write.place.owners(write.quorum.n()).contains(node.id()) {
+async fn try_planned(
+    coordinator: &Arc<Coordinator>,
+    change: &Change,
+    due: Due,
+) -> Result<Answer, Failure> {
+    let mut write = Planned::of(coordinator, change, due)?;
+    coordinator.traces.note(due, Deed::Planned);
+    if !write.place.owners(write.quorum.n()).contains(coordinator.cluster.id) {
         match Box::pin(write.hand_over()).await? {
             Forward::Answered(reply) => return Ok(Answer::Elsewhere(reply)),
             Forward::Here => write.seat = Seat::StandsInFor(write.place.first_owner()),
@@ -151,14 +167,14 @@ async fn try_planned(node: &Arc<Node>, change: &Change, due: Due) -> Result<Answ
     if let Err(failure) = write.is_taken_here() {
         return Box::pin(write.find_another_node(failure)).await;
     }
-    let mut fallbacks = Fallbacks::beside(node, &write.place, &write.quorum);
+    let mut fallbacks = Fallbacks::beside(&coordinator.cluster, &write.place, &write.quorum);
     let tracker = ResponseTracker::open(&write, &mut fallbacks)?;
     let prior = write.read_before().await?;
-    if node.disk().is_full() {
+    if coordinator.replica.disk.is_full() {
         return Err(replica::overloaded());
     }
     write.lease().await?;
-    node.note(due, Deed::Leased);
+    coordinator.traces.note(due, Deed::Leased);
     let too_early = match mutation::is_on(Mutation::DotOutsideTurn) {
         true => {
             let own = write.copy_to_change(&prior)?;
@@ -167,38 +183,44 @@ async fn try_planned(node: &Arc<Node>, change: &Change, due: Due) -> Result<Answ
         }
         false => None,
     };
-    node.note(due, Deed::TurnBegun);
+    coordinator.traces.note(due, Deed::TurnBegun);
     let turn = write.take_turn(prior, too_early)?;
-    node.note(due, Deed::Queued);
+    coordinator.traces.note(due, Deed::Queued);
     if change.expired_by_ms.is_none() {
-        node.count_write();
+        coordinator.request_stats.count_write();
     }
     Replication::start(write, turn, tracker, fallbacks).until_decided().await.map(Answer::Stored)
 }
 
 impl<'a> Planned<'a> {
-    fn of(node: &'a Arc<Node>, change: &'a Change, due: Due) -> Result<Self, Failure> {
-        let place = Place::of(node, due.bucket, change.request.key.clone())?;
+    fn of(
+        coordinator: &'a Arc<Coordinator>,
+        change: &'a Change,
+        due: Due,
+    ) -> Result<Self, Failure> {
+        let place = Place::of(&coordinator.replica, due.bucket, change.request.key.clone())?;
         check(&place, &change.operation)?;
         let quorum = super::quorum(&change.request.quorum, &place)?;
-        let context = place.open(node, change.request.context.clone())?;
+        let context = place.open(&coordinator.cluster, change.request.context.clone())?;
         let session = match change.request.session.clone() {
             Some(_) if mutation::is_on(Mutation::ForgetSession) => Some(Context::new()),
-            Some(token) => Some(place.open(node, token)?),
+            Some(token) => Some(place.open(&coordinator.cluster, token)?),
             None => None,
         };
-        Ok(Planned { node, change, due, place, quorum, seat: Seat::Owner, context, session })
+        Ok(Planned { coordinator, change, due, place, quorum, seat: Seat::Owner, context, session })
     }
 
     /// Whether this node may make the change: its disk has room, and its clock is right if that matters.
     fn is_taken_here(&self) -> Result<(), Failure> {
-        let (node, operation) = (self.node, &self.change.operation);
+        let (coordinator, operation) = (self.coordinator, &self.change.operation);
         let is_expiry = self.change.expired_by_ms.is_some();
         let stamps = match operation.goes_by_time(self.place.kind) && !is_expiry {
-            true => node.hybrid_clock().check(node.id(), &**node.clock()),
+            true => {
+                coordinator.cluster.hybrid_clock.check(coordinator.cluster.id, &*coordinator.clock)
+            }
             false => Ok(()),
         };
-        node.takes_change(operation.only_removes()).and(stamps)
+        coordinator.replica.takes_change(operation.only_removes()).and(stamps)
     }
 
     /// This node may not, and another one may. If none does, this is the reason.
@@ -224,7 +246,7 @@ fn check(place: &Place, operation: &Operation) -> Result<(), Failure> {
         return Err(Failure::refused(ErrorCode::WrongKind, detail));
     }
     match operation {
-        Operation::Put { value, .. } => super::check_value(value, place),
+        Operation::Put { value, .. } => check_value(value, place),
         _ => Ok(()), // the frame's cap bounds the rest, and the operation its parts
     }
 }

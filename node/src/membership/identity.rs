@@ -17,10 +17,10 @@ use atoll_wire::{Ack, Propose, Reply, Role, Roles};
 use bytes::Bytes;
 
 use crate::{
-    membership::{self, catch_up},
-    node::{Local, Node},
+    cluster::catch_up,
+    membership::{self, Membership},
+    mutation::{self, Mutation},
     storage::{Space, StoreError, Write, commit::Disk, meta, rows},
-    testing::mutation::{self, Mutation},
 };
 
 /// How long the view may take in which the new number stands.
@@ -47,14 +47,14 @@ pub(crate) fn write(number: u32) -> Write {
 }
 
 /// Gets a number whenever there are strong keys and the node has none. For ever.
-pub(crate) async fn watch(node: Arc<Node>) {
+pub(crate) async fn watch(membership: Arc<Membership>) {
     let mut held_up = String::new();
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
-        if !node.buckets().any_strong() || has_vote(&node) {
+        if !membership.buckets.any_strong() || membership.lifecycle.has_vote() {
             continue;
         }
-        if let Err(why) = renew(&node).await
+        if let Err(why) = renew(&membership).await
             && why != held_up
         {
             tracing::info!(why, "does not vote on strong keys yet");
@@ -63,40 +63,34 @@ pub(crate) async fn watch(node: Arc<Node>) {
     }
 }
 
-/// Whether the node has a number, and the ring knows it under that.
-pub(crate) fn has_vote(node: &Local) -> bool {
-    let view = node.view();
-    view.member(node.id()).is_some_and(|member| node.votes_as(member.incarnation))
-}
-
 /// Gets the next number. The reason why not is for people.
-pub(crate) async fn renew(node: &Arc<Node>) -> Result<(), String> {
-    let me = node.id();
-    let Some(last) = node.view().member(me).map(|member| member.incarnation) else {
+pub(crate) async fn renew(membership: &Arc<Membership>) -> Result<(), String> {
+    let me = membership.cluster.id;
+    let Some(last) = membership.cluster.view().member(me).map(|member| member.incarnation) else {
         return Err("it is no member any more".into());
     };
     if mutation::is_on(Mutation::KeepEra) {
-        node.vote_as(Some(last.into()));
+        membership.lifecycle.vote_as(Some(last.into()));
         return Ok(());
     }
     let incarnation = last + 1;
-    let epoch = propose(node, Command::Incarnation { node: me, incarnation }).await?;
-    catch_up::reached(node, epoch, node.clock().now() + VIEW_LIMIT).await;
-    let written = node.disk().write(vec![write(incarnation)], Ack::Durable);
+    let epoch = propose(membership, Command::Incarnation { node: me, incarnation }).await?;
+    catch_up::reached(&membership.cluster, epoch, membership.clock.now() + VIEW_LIMIT).await;
+    let written = membership.disk.write(vec![write(incarnation)], Ack::Durable);
     written.done().await.map_err(|error| error.to_string())?;
-    node.vote_as(Some(incarnation.into()));
+    membership.lifecycle.vote_as(Some(incarnation.into()));
     Ok(())
 }
 
 /// Proposes something about this node, to whoever leads.
-async fn propose(node: &Arc<Node>, command: Command) -> Result<Epoch, String> {
+async fn propose(membership: &Arc<Membership>, command: Command) -> Result<Epoch, String> {
     let caller = Caller {
-        holder: Holder::named(&node.id().to_string(), Roles::of(&[Role::Node])),
-        node: Some(node.id()),
+        holder: Holder::named(&membership.cluster.id.to_string(), Roles::of(&[Role::Node])),
+        node: Some(membership.cluster.id),
         address: None,
     };
     let command = postcard::to_stdvec(&command).expect("plain data").into();
-    match membership::propose(node.clone(), caller, Propose { hops: 0, command }).await {
+    match membership::propose(membership.clone(), caller, Propose { hops: 0, command }).await {
         Reply::Proposed(proposed) => Ok(Epoch(proposed.epoch)),
         Reply::Failed(failure) => Err(failure.detail),
         other => Err(format!("an answer that is none: {other:?}")),

@@ -33,9 +33,9 @@ use openraft::{Config, EmptyNode, Raft, ServerState, SnapshotPolicy};
 use serde::{Deserialize, Serialize};
 use tokio::{sync::Semaphore, time::Instant};
 
-use super::{LogStanding, MembershipLog, NotProposed, identity};
+use super::{LogStanding, Membership, MembershipLog, NotProposed, identity};
 use crate::{
-    node::{Local, Node},
+    cluster::Cluster,
     storage::{StoreError, commit::Disk},
 };
 
@@ -154,7 +154,7 @@ pub struct RaftLog(Arc<Shared>);
 
 struct Shared {
     disk: Arc<Disk>,
-    node: OnceLock<Weak<Node>>,
+    membership: OnceLock<Weak<Membership>>,
     state: Mutex<State>,
     /// One beginning or end at a time.
     turning: Semaphore,
@@ -197,7 +197,7 @@ impl RaftLog {
     pub fn new(disk: Arc<Disk>) -> Self {
         RaftLog(Arc::new(Shared {
             disk,
-            node: OnceLock::new(),
+            membership: OnceLock::new(),
             state: Mutex::default(),
             turning: Semaphore::new(1),
             exchanging: Semaphore::new(1),
@@ -206,17 +206,17 @@ impl RaftLog {
 }
 
 impl MembershipLog for RaftLog {
-    fn attach(&self, node: &Arc<Node>) {
-        let first = self.0.node.set(Arc::downgrade(node)).is_ok();
+    fn attach(&self, membership: &Arc<Membership>) {
+        let first = self.0.membership.set(Arc::downgrade(membership)).is_ok();
         assert!(first, "a log serves one node");
-        node.spawn(look_after(node.clone(), self.0.clone()));
+        membership.tasks.spawn(look_after(membership.clone(), self.0.clone()));
     }
 
     fn propose(&self, command: Command) -> Boxed<Result<Epoch, NotProposed>> {
         let shared = self.0.clone();
         Box::pin(async move {
-            let Some(node) = shared.node() else { return Err(stopping()) };
-            shared.propose(&node, command).await
+            let Some(membership) = shared.membership() else { return Err(stopping()) };
+            shared.propose(&membership, command).await
         })
     }
 
@@ -226,14 +226,14 @@ impl MembershipLog for RaftLog {
     }
 
     fn standing(&self) -> LogStanding {
-        self.0.node().map(|node| self.0.standing(&node)).unwrap_or_default()
+        self.0.membership().map(|membership| self.0.standing(&membership)).unwrap_or_default()
     }
 
     fn set_voters(&self, voters: Vec<NodeId>) -> Boxed<Result<(), NotProposed>> {
         let shared = self.0.clone();
         Box::pin(async move {
-            let Some(node) = shared.node() else { return Err(stopping()) };
-            voters::set(&shared, &node, voters).await
+            let Some(membership) = shared.membership() else { return Err(stopping()) };
+            voters::set(&shared, &membership, voters).await
         })
     }
 
@@ -251,14 +251,14 @@ impl Shared {
         self.state.lock().expect("no panic holds it")
     }
 
-    fn node(&self) -> Option<Arc<Node>> {
-        self.node.get().and_then(Weak::upgrade)
+    fn membership(&self) -> Option<Arc<Membership>> {
+        self.membership.get().and_then(Weak::upgrade)
     }
 
     /// The member of the group that this node is; none if it has lost its votes and needs another number.
-    fn member(&self, node: &Local) -> Result<Option<Member>, StoreError> {
-        let number = identity::of(&self.disk, &node.view(), node.id())?;
-        Ok(number.map(|number| Member::of(node.id(), number)))
+    fn member(&self, cluster: &Cluster) -> Result<Option<Member>, StoreError> {
+        let number = identity::of(&self.disk, &cluster.view(), cluster.id)?;
+        Ok(number.map(|number| Member::of(cluster.id, number)))
     }
 
     fn running(&self) -> Option<Running> {
@@ -266,18 +266,22 @@ impl Shared {
     }
 
     /// The story of a proposal.
-    async fn propose(&self, node: &Local, command: Command) -> Result<Epoch, NotProposed> {
-        let Some(running) = self.running() else { return Err(ask_a_voter(node)) };
-        self.leading(node, &running).await?;
-        let at_ms = node.clock().wall_ms();
+    async fn propose(
+        &self,
+        membership: &Membership,
+        command: Command,
+    ) -> Result<Epoch, NotProposed> {
+        let Some(running) = self.running() else { return Err(ask_a_voter(membership)) };
+        self.leading(membership, &running).await?;
+        let at_ms = membership.clock.wall_ms();
         let taken = append(&running.raft, Line::Change { at_ms, command }).await?;
         Ok(taken?)
     }
 
     /// Makes sure that this node leads, that a majority says so just now, and that the log has begun. If not, nothing is
     /// changed.
-    async fn leading(&self, node: &Local, running: &Running) -> Result<(), NotProposed> {
-        let leader = self.leader(node, running).await?;
+    async fn leading(&self, membership: &Membership, running: &Running) -> Result<(), NotProposed> {
+        let leader = self.leader(membership, running).await?;
         if leader != running.me {
             return Err(NotProposed::LedBy(leader.node()));
         }
@@ -286,25 +290,25 @@ impl Shared {
                 "who led has voted itself out; another is elected".into(),
             ));
         }
-        let until = node.clock().now() + MAJORITY_LIMIT;
+        let until = membership.clock.now() + MAJORITY_LIMIT;
         loop {
             match tokio::time::timeout_at(until, running.raft.ensure_linearizable()).await {
                 Ok(Ok(_)) => break,
                 Ok(Err(error)) => {
                     let leader = error.forward_to_leader::<EmptyNode>().and_then(|to| to.leader_id);
                     if let Some(leader) = leader.map(|leader| Member(leader).node())
-                        && leader != node.id()
+                        && leader != membership.cluster.id
                     {
                         return Err(NotProposed::LedBy(leader));
                     }
                     // those who are there may merely have been slow
-                    if !reach(node).is_majority() || node.clock().now() >= until {
-                        return Err(NotProposed::Frozen(reach(node).said()));
+                    if !reach(membership).is_majority() || membership.clock.now() >= until {
+                        return Err(NotProposed::Frozen(reach(membership).said()));
                     }
                     tokio::time::sleep(MAJORITY_PAUSE).await;
                 }
                 Err(_) => {
-                    let said = reach(node).said();
+                    let said = reach(membership).said();
                     return Err(NotProposed::Frozen(format!(
                         "no majority answers in time; {said}"
                     )));
@@ -312,30 +316,35 @@ impl Shared {
             }
         }
         if running.begun.get().is_none() {
-            append(&running.raft, Line::First(node.view().encode())).await?.ok();
+            append(&running.raft, Line::First(membership.cluster.view().encode())).await?.ok();
         }
         Ok(())
     }
 
     /// Who leads; waits for an election if that can help.
-    async fn leader(&self, node: &Local, running: &Running) -> Result<Member, NotProposed> {
+    async fn leader(
+        &self,
+        membership: &Membership,
+        running: &Running,
+    ) -> Result<Member, NotProposed> {
         let mut metrics = running.raft.metrics();
-        let until = node.clock().now() + LEADER_LIMIT;
+        let until = membership.clock.now() + LEADER_LIMIT;
         loop {
             let known = metrics.borrow_and_update().current_leader.map(Member);
             if let Some(leader) = known
-                && (leader == running.me || !node.failure_detector().is_down(leader.node()))
+                && (leader == running.me
+                    || !membership.cluster.failure_detector.is_down(leader.node()))
             {
                 return Ok(leader);
             }
-            if !reach(node).is_majority() {
-                return Err(NotProposed::Frozen(reach(node).said()));
+            if !reach(membership).is_majority() {
+                return Err(NotProposed::Frozen(reach(membership).said()));
             }
             match tokio::time::timeout_at(until, metrics.changed()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => return Err(stopping()),
                 Err(_) => {
-                    let said = reach(node).said();
+                    let said = reach(membership).said();
                     return Err(NotProposed::Frozen(format!("nobody leads; {said}")));
                 }
             }
@@ -344,21 +353,21 @@ impl Shared {
 
     /// The story of a message.
     async fn hear(&self, from: NodeId, message: &[u8]) -> Result<Bytes, String> {
-        let node = self.node().ok_or("the node has ended")?;
-        if !self.is_voter(&node.view(), from) {
+        let membership = self.membership().ok_or("the node has ended")?;
+        if !self.is_voter(&membership.cluster.view(), from) {
             return Err(format!("{from} does not vote on the membership log"));
         }
         if let Some((&regroup::VERSION, rest)) = message.split_first() {
             return regroup::hear(self, from, rest).await;
         }
         let (to, rest) = network::addressed(message)?;
-        if self.member(&node).map_err(|e| e.to_string())? != Some(to) {
-            return Err(format!("{from} means another number of {}", node.id()));
+        if self.member(&membership.cluster).map_err(|e| e.to_string())? != Some(to) {
+            return Err(format!("{from} means another number of {}", membership.cluster.id));
         }
         let question = network::question(rest)?;
-        let running = self.begin(&node).await?;
+        let running = self.begin(&membership).await?;
         question.check(from, running.term())?;
-        self.state().heard = Some(node.clock().now());
+        self.state().heard = Some(membership.clock.now());
         let answer = match question {
             Question::Append(rpc) => {
                 let answer = running.raft.append_entries(rpc).await.map_err(|e| e.to_string())?;
@@ -386,8 +395,8 @@ impl Shared {
         view.voters().contains(&node) || self.running().is_some_and(is_in_group)
     }
 
-    fn standing(&self, node: &Local) -> LogStanding {
-        let reach = reach(node);
+    fn standing(&self, membership: &Membership) -> LogStanding {
+        let reach = reach(membership);
         let metrics = self.running().map(|running| running.raft.metrics().borrow().clone());
         let leader = metrics.as_ref().and_then(|metrics| metrics.current_leader).map(Member);
         let leads = metrics.as_ref().is_some_and(|metrics| {
@@ -398,9 +407,13 @@ impl Shared {
         });
         let leader = leader.map(Member::node).filter(|_| reach.is_majority());
         let frozen = match (reach.is_majority(), &metrics) {
-            (false, _) => format!("ring frozen at epoch {}: {}", node.view().epoch(), reach.said()),
+            (false, _) => format!(
+                "ring frozen at epoch {}: {}",
+                membership.cluster.view().epoch(),
+                reach.said()
+            ),
             (true, Some(_)) if leader.is_none() => {
-                let epoch = node.view().epoch();
+                let epoch = membership.cluster.view().epoch();
                 format!("ring frozen at epoch {epoch}: nobody leads yet; {}", reach.said())
             }
             (true, _) => String::new(),
@@ -411,13 +424,13 @@ impl Shared {
 
     /// Whether somebody leads and can agree on something. Whoever led goes on to believe so when its followers have lost their
     /// votes.
-    fn is_led(&self, node: &Local) -> bool {
-        let standing = self.standing(node);
-        standing.leads || standing.leader.is_some_and(|leader| leader != node.id())
+    fn is_led(&self, membership: &Membership) -> bool {
+        let standing = self.standing(membership);
+        standing.leads || standing.leader.is_some_and(|leader| leader != membership.cluster.id)
     }
 
     /// This node's part in the group; begins it if it has not begun.
-    async fn begin(&self, node: &Arc<Node>) -> Result<Running, String> {
+    async fn begin(&self, membership: &Arc<Membership>) -> Result<Running, String> {
         let _turn = self.turning.acquire().await.expect("it is never closed");
         if self.state().closed {
             return Err("the node is stopping".into());
@@ -425,33 +438,34 @@ impl Shared {
         if let Some(running) = self.running() {
             return Ok(running);
         }
-        if node.actor().is_none() {
+        if membership.lifecycle.actor().is_none() {
             return Err("it does not serve yet".into());
         }
-        let view = node.view();
-        let me = self.member(node).map_err(|error| error.to_string())?;
+        let view = membership.cluster.view();
+        let me = self.member(&membership.cluster).map_err(|error| error.to_string())?;
         let me = me.ok_or("it has lost its votes and needs another number")?;
-        let others = view.voters().iter().filter(|voter| **voter != node.id());
-        let said = others.filter(|voter| !node.peer_commits().must_ask(**voter)).count();
+        let others = view.voters().iter().filter(|voter| **voter != membership.cluster.id);
+        let said =
+            others.filter(|voter| !membership.cluster.peer_commits.must_ask(**voter)).count();
         if said < view.voters().len() / 2 {
             return Err("too few voters have said what they remember of this node".into());
         }
         let (kept, applied) =
             Kept::open(self.disk.clone(), me).await.map_err(|error| error.to_string())?;
         if let Some(view) = &applied.view
-            && view.epoch() > node.view().epoch()
+            && view.epoch() > membership.cluster.view().epoch()
         {
-            let adopted = node.adopt(View::clone(view), &[], Vec::new()).await;
+            let adopted = membership.adopt(View::clone(view), &[], Vec::new()).await;
             adopted.map_err(|error| error.to_string())?;
         }
         let blank = kept.is_blank();
-        let machine = Machine::new(self.disk.clone(), Arc::downgrade(node), applied);
+        let machine = Machine::new(self.disk.clone(), Arc::downgrade(membership), applied);
         let begun = machine.begun();
-        let ways = Ways(Arc::downgrade(node));
+        let ways = Ways(Arc::downgrade(membership));
         let raft = Raft::new(me.0, Arc::new(config()), ways, LogStore(kept), machine);
         let raft = raft.await.map_err(|error| error.to_string())?;
         let running = Running { me, raft, begun };
-        if blank && is_founder(node, me) {
+        if blank && is_founder(&membership.cluster, me) {
             let founders: BTreeSet<u64> = view
                 .voters()
                 .iter()
@@ -462,7 +476,7 @@ impl Shared {
                 tracing::warn!(%error, "the group has begun without this node");
             }
         }
-        tracing::info!(node = %me.node(), number = me.number(), "votes on the membership log");
+        tracing::info!(membership = %me.node(), number = me.number(), "votes on the membership log");
         self.state().running = Some(running.clone());
         Ok(running)
     }
@@ -481,9 +495,9 @@ impl Shared {
 
 /// Whether this node, new and with an empty log, may write down with the others who the group is. Only the voters of the
 /// very first view may, under their first number.
-fn is_founder(node: &Local, me: Member) -> bool {
-    let view = node.view();
-    view.epoch() == Epoch(1) && me.number() == 0 && view.voters().contains(&node.id())
+fn is_founder(cluster: &Cluster, me: Member) -> bool {
+    let view = cluster.view();
+    view.epoch() == Epoch(1) && me.number() == 0 && view.voters().contains(&cluster.id)
 }
 
 /// Puts a line into the log. Only whoever leads can.
@@ -502,11 +516,11 @@ struct Reach {
     all: usize,
 }
 
-fn reach(node: &Local) -> Reach {
-    let view = node.view();
-    let is_there = |voter: &NodeId| match *voter == node.id() {
-        true => node.actor().is_some(),
-        false => node.failure_detector().is_up(*voter),
+fn reach(membership: &Membership) -> Reach {
+    let view = membership.cluster.view();
+    let is_there = |voter: &NodeId| match *voter == membership.cluster.id {
+        true => membership.lifecycle.actor().is_some(),
+        false => membership.cluster.failure_detector.is_up(*voter),
     };
     let voters = view.voters().iter().copied().filter(is_there).collect();
     Reach { voters, all: view.voters().len() }
@@ -526,10 +540,10 @@ impl Reach {
 }
 
 /// What a node answers that does not vote: ask the nearest voter.
-fn ask_a_voter(node: &Local) -> NotProposed {
-    let reach = reach(node);
-    let nearest = reach.voters.iter().filter(|voter| **voter != node.id());
-    match nearest.min_by_key(|voter| node.failure_detector().rank(**voter)) {
+fn ask_a_voter(membership: &Membership) -> NotProposed {
+    let reach = reach(membership);
+    let nearest = reach.voters.iter().filter(|voter| **voter != membership.cluster.id);
+    match nearest.min_by_key(|voter| membership.cluster.failure_detector.rank(**voter)) {
         Some(voter) if reach.is_majority() => NotProposed::LedBy(*voter),
         Some(_) | None => NotProposed::Frozen(reach.said()),
     }
@@ -556,26 +570,26 @@ fn config() -> Config {
 }
 
 /// Votes when the view says so, leaves when it does not, and if this node leads keeps the voters as they should be.
-async fn look_after(node: Arc<Node>, shared: Arc<Shared>) {
+async fn look_after(membership: Arc<Membership>, shared: Arc<Shared>) {
     let mut held_up = String::new();
-    let mut led = node.clock().now();
+    let mut led = membership.clock.now();
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
-        let wanted = node.view().voters().contains(&node.id());
-        let now = node.clock().now();
-        if !wanted || shared.is_led(&node) {
+        let wanted = membership.cluster.view().voters().contains(&membership.cluster.id);
+        let now = membership.clock.now();
+        if !wanted || shared.is_led(&membership) {
             led = now;
         } else if now - led > regroup::QUIET {
             led = now; // the next attempt comes after the same time
-            if let Err(why) = regroup::look(&shared, &node).await {
+            if let Err(why) = regroup::look(&shared, &membership).await {
                 tracing::info!(why, "the log cannot begin anew");
             }
         }
         match shared.running() {
-            None if node.actor().is_some() => {
-                let outcome = match shared.member(&node) {
-                    Ok(None) => identity::renew(&node).await,
-                    Ok(Some(_)) if wanted => shared.begin(&node).await.map(drop),
+            None if membership.lifecycle.actor().is_some() => {
+                let outcome = match shared.member(&membership.cluster) {
+                    Ok(None) => identity::renew(&membership).await,
+                    Ok(Some(_)) if wanted => shared.begin(&membership).await.map(drop),
                     Ok(Some(_)) => Ok(()),
                     Err(_) => return, // the storage has failed, the node stops
                 };
@@ -589,7 +603,7 @@ async fn look_after(node: Arc<Node>, shared: Arc<Shared>) {
             None => {}
             Some(running)
                 if !matches!(
-                    shared.member(&node),
+                    shared.member(&membership.cluster),
                     Ok(Some(me)) if me == running.me
                 ) =>
             {
@@ -597,14 +611,14 @@ async fn look_after(node: Arc<Node>, shared: Arc<Shared>) {
             } // it has lost memory, and may have lost a vote
             Some(running) => {
                 let heard = shared.state().heard;
-                let now = node.clock().now();
+                let now = membership.clock.now();
                 let silent = heard.is_none_or(|heard| now - heard > LEFT_AFTER);
                 let leads = running.raft.metrics().borrow().state == ServerState::Leader;
                 if !wanted && silent && !leads {
                     tracing::info!("votes on the membership log no longer");
                     shared.end().await;
                 } else {
-                    voters::mend(&shared, &node, &running).await;
+                    voters::mend(&shared, &membership, &running).await;
                 }
             }
         }

@@ -15,8 +15,7 @@ use atoll_ring::{Command, Entry, Epoch, NodeId, View};
 use atoll_transport::{Boxed, rng::SeededRng};
 use bytes::Bytes;
 
-use super::{LogStanding, MembershipLog, NotProposed};
-use crate::node::Node;
+use super::{LogStanding, Membership, MembershipLog, NotProposed};
 
 /// How long an agreement takes at most.
 const AGREEMENT_MAX: Duration = Duration::from_millis(30);
@@ -29,7 +28,7 @@ pub struct SeededLog {
 struct State {
     head: Arc<View>,
     entries: Vec<Entry>,
-    nodes: BTreeMap<NodeId, Weak<Node>>,
+    nodes: BTreeMap<NodeId, Weak<Membership>>,
     leader: Option<NodeId>,
     has_majority: bool,
     /// Of 1000 agreements so many are never heard of by who proposed them.
@@ -110,9 +109,9 @@ struct Port {
 }
 
 impl MembershipLog for Port {
-    fn attach(&self, node: &Arc<Node>) {
+    fn attach(&self, membership: &Arc<Membership>) {
         let mut state = self.log.state();
-        state.nodes.insert(self.me, Arc::downgrade(node));
+        state.nodes.insert(self.me, Arc::downgrade(membership));
     }
 
     fn propose(&self, command: Command) -> Boxed<Result<Epoch, NotProposed>> {
@@ -132,14 +131,14 @@ impl MembershipLog for Port {
             };
             tokio::time::sleep(wait).await;
             // whoever leads has all that was agreed on, also what a leader before it did not live to tell
-            let (head, node) = {
+            let (head, membership) = {
                 let state = log.state();
                 (state.head.clone(), state.nodes.get(&me).and_then(Weak::upgrade))
             };
             let unknown = |why: &str| NotProposed::Unknown(why.to_owned());
-            let node = node.ok_or_else(|| unknown("the node is stopping"))?;
-            let passed = log.entries_since(node.view().epoch());
-            let adopted = node.adopt(View::clone(&head), &passed, Vec::new()).await;
+            let membership = membership.ok_or_else(|| unknown("the node is stopping"))?;
+            let passed = log.entries_since(membership.cluster.view().epoch());
+            let adopted = membership.adopt(View::clone(&head), &passed, Vec::new()).await;
             adopted.map_err(|error| unknown(&error.to_string()))?;
             let (entry, view, is_heard) = {
                 let mut state = log.state();
@@ -157,7 +156,7 @@ impl MembershipLog for Port {
             };
             let epoch = entry.epoch;
             // others may have been faster with what came in between
-            let adopted = node.adopt(view, &[entry], Vec::new()).await;
+            let adopted = membership.adopt(view, &[entry], Vec::new()).await;
             adopted.map_err(|error| unknown(&error.to_string()))?;
             if is_heard { Ok(epoch) } else { Err(unknown("the answer was lost")) }
         })

@@ -2,7 +2,7 @@
 //!
 //! A dot that is given twice erases a write, so a node may go on under its incarnation only if its data directory is what it
 //! left behind. It cannot know that by itself: a directory that was restored from a backup looks whole. The other members
-//! know the last commit that it told them of ([`crate::membership::peer_commits`]). So it asks them, and waits half a second at most for those
+//! know the last commit that it told them of ([`crate::cluster::peer_commits`]). So it asks them, and waits half a second at most for those
 //! that it cannot reach.
 //!
 //! ```text
@@ -31,15 +31,19 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 
 use crate::{
-    membership::{failure_detector, peer_commits::knows_more},
-    node::{Local, Node, Past},
-    replica::{buckets::gossip, leases::Leases},
+    cluster::{Cluster, peer_commits::knows_more},
+    mutation::{self, Mutation},
+    replica::{
+        LocalReplica,
+        buckets::gossip,
+        leases::Leases,
+        lifecycle::{Began, Past},
+    },
     storage::{
         Space, StoreError, Write,
         commit::{Disk, Ticket},
         meta, rows,
     },
-    testing::mutation::{self, Mutation},
 };
 
 /// What the log says when a node has found out that something is missing.
@@ -57,18 +61,6 @@ const ELSEWHERE_LIMIT: Duration = Duration::from_millis(300);
 
 /// Pause before a peer that cannot be reached is tried again.
 const AGAIN: Duration = Duration::from_millis(50);
-
-/// What a node knew of itself when it started.
-pub(crate) struct Began {
-    pub(crate) incarnation: u32,
-    pub(crate) unclean_starts: u64,
-    /// Drawn for this start.
-    pub(crate) id: u64,
-    /// The first commit of this start. No other start makes the same one, not even from a copy of the same directory.
-    pub(crate) commit: Commit,
-    /// The directory was made from a backup, and this is its first start. What is missing somebody has accepted.
-    pub(crate) is_restored: bool,
-}
 
 /// Counts a start that follows no orderly stop, and makes this start count likewise until it is stopped. The view is
 /// kept, so that the file it came from is needed only once. So is a loss, until there is a new incarnation: the commits
@@ -131,11 +123,11 @@ pub(crate) async fn begin(
 }
 
 /// The whole way, from the start to the first request served. Comes back when the node serves.
-pub(crate) async fn rise(node: &Arc<Node>, past: Past) -> Result<(), StoreError> {
-    let others = node.others();
-    node.note_rising("asks the other nodes what they remember of it");
-    let recall = ask_all(node, &others, recall_of(node));
-    let (answers, ()) = tokio::join!(recall, learn_buckets(node, &others));
+pub(crate) async fn rise(replica: &LocalReplica, past: Past) -> Result<Actor, StoreError> {
+    let others = replica.cluster.others();
+    replica.lifecycle.note_rising("asks the other nodes what they remember of it");
+    let recall = ask_all(&replica.cluster, &others, recall_of(replica));
+    let (answers, ()) = tokio::join!(recall, learn_buckets(replica, &others));
     let mut lost = match past {
         Past::Lost(why) => Some(why),
         Past::None | Past::Whole => None,
@@ -144,12 +136,12 @@ pub(crate) async fn rise(node: &Arc<Node>, past: Past) -> Result<(), StoreError>
     for (peer, reply) in &answers {
         let Reply::Recalled(recalled) = reply else { continue };
         if recalled.elsewhere {
-            return Err(second_process(node.id(), *peer));
+            return Err(second_process(replica.cluster.id, *peer));
         }
-        match remembers_more(node, recalled) {
+        match remembers_more(replica, recalled) {
             Some(what) => lost = lost.or_else(|| Some(format!("{peer} remembers {what}"))),
             None if recalled.vouches => {
-                agrees(node, *peer);
+                agrees(replica, *peer);
                 (agree, vouch) = (agree + 1, vouch + 1);
             }
             None => agree += 1, // what it knows it has from its disk; asked again when it serves
@@ -157,40 +149,40 @@ pub(crate) async fn rise(node: &Arc<Node>, past: Past) -> Result<(), StoreError>
     }
     if let Some(why) = &lost
         && others.is_empty()
-        && !node.began().is_restored
+        && !replica.lifecycle.began.is_restored
     {
         return Err(StoreError(format!(
             "{why}, and this cluster has no other node that knows what is missing. Put the directory back as it was, or restore \
              a backup. If what it held may be lost, empty it and start the node once with --first-start"
         )));
     }
-    let members = 1 + members(node).len();
+    let members = 1 + members(&replica.cluster).len();
     let all_agree = 1 + agree >= members;
     if all_agree && lost.is_none() {
         // nobody is left who could know more, so none of them need be asked again
-        answers.iter().for_each(|(peer, _)| node.peer_commits().has_said(*peer));
+        answers.iter().for_each(|(peer, _)| replica.cluster.peer_commits.has_said(*peer));
     }
     let is_proven = all_agree || 1 + vouch > members / 2 || mutation::is_on(Mutation::TrustCopy);
     if is_proven {
-        node.note_proof();
+        replica.lifecycle.note_proof();
     }
     let incarnation = match &lost {
-        None if is_proven => node.incarnation(),
-        Some(_) if mutation::is_on(Mutation::ReuseActor) => node.incarnation(),
-        None | Some(_) => node.next_incarnation(),
+        None if is_proven => replica.lifecycle.incarnation(),
+        Some(_) if mutation::is_on(Mutation::ReuseActor) => replica.lifecycle.incarnation(),
+        None | Some(_) => replica.lifecycle.next_incarnation(),
     };
-    let actor = Actor { node: node.id().0, incarnation };
-    if incarnation != node.incarnation() {
-        let mut writes = Leases::end_of_others(actor, node.disk())?;
+    let actor = Actor { node: replica.cluster.id.0, incarnation };
+    if incarnation != replica.lifecycle.incarnation() {
+        let mut writes = Leases::end_of_others(actor, &replica.disk)?;
         writes.push(meta::write(Bytes::from_static(rows::INCARNATION), &incarnation.to_be_bytes()));
         if let Some(why) = &lost {
-            number_above_all(node, &answers);
-            writes.extend(doubt_all(node, why));
-            if !node.knew_of_loss() {
-                writes.push(no_vote(node));
+            number_above_all(replica, &answers);
+            writes.extend(doubt_all(replica, why));
+            if !replica.lifecycle.knew_of_loss() {
+                writes.push(no_vote(replica));
             }
         }
-        node.disk().write(writes, Ack::Durable).done().await?;
+        replica.disk.write(writes, Ack::Durable).done().await?;
         match &lost {
             Some(why) => {
                 tracing::warn!(incarnation, why, "{LOST_WORDS}")
@@ -202,25 +194,30 @@ pub(crate) async fn rise(node: &Arc<Node>, past: Past) -> Result<(), StoreError>
     }
     if lost.is_some() {
         for (peer, _) in answers {
-            node.peer_commits().has_said(peer); // of a time that is lost, and that is settled
+            replica.cluster.peer_commits.has_said(peer); // of a time that is lost, and that is settled
         }
     }
-    node.serve_as(actor)
+    Ok(actor)
 }
 
 /// What this node asks the others after a start.
-fn recall_of(node: &Local) -> Request {
-    let (found, began) = (node.disk().found(), node.began());
-    Request::Recall(Recall { node: node.id().0, start_id: began.id, found, commit: began.commit })
+fn recall_of(replica: &LocalReplica) -> Request {
+    let (found, began) = (replica.disk.found(), &replica.lifecycle.began);
+    Request::Recall(Recall {
+        node: replica.cluster.id.0,
+        start_id: began.id,
+        found,
+        commit: began.commit,
+    })
 }
 
 /// What a peer remembers that this node did not find on its disk. The peer may know this very start already.
-fn remembers_more(node: &Local, recalled: &Recalled) -> Option<String> {
+fn remembers_more(replica: &LocalReplica, recalled: &Recalled) -> Option<String> {
     if mutation::is_on(Mutation::IgnoreMemory) || mutation::is_on(Mutation::TrustCopy) {
         return None;
     }
-    let (found, remembered) = (node.disk().found(), recalled.commit);
-    if remembered == node.began().commit || !knows_more(remembered, found) {
+    let (found, remembered) = (replica.disk.found(), recalled.commit);
+    if remembered == replica.lifecycle.began.commit || !knows_more(remembered, found) {
         return None;
     }
     Some(match remembered.sequence == found.sequence {
@@ -233,46 +230,50 @@ fn remembers_more(node: &Local, recalled: &Recalled) -> Option<String> {
 }
 
 /// Commits of this node go on above all that anybody remembers, so that the newest is always the highest.
-fn number_above_all(node: &Local, answers: &[(NodeId, Reply)]) {
+fn number_above_all(replica: &LocalReplica, answers: &[(NodeId, Reply)]) {
     for (_, reply) in answers {
         if let Reply::Recalled(recalled) = reply {
-            node.disk().number_above(recalled.commit.sequence);
+            replica.disk.number_above(recalled.commit.sequence);
         }
     }
 }
 
 /// Something is lost: all that the node owns is in doubt from now on. The writes belong into the commit before which nothing
 /// more is acknowledged.
-fn doubt_all(node: &Local, why: &str) -> Vec<Write> {
-    let outdated = node.note_loss();
-    node.note_proof(); // doubt says from here on what its answers count for
+fn doubt_all(replica: &LocalReplica, why: &str) -> Vec<Write> {
+    let outdated = replica.lifecycle.note_loss();
+    replica.lifecycle.note_proof(); // doubt says from here on what its answers count for
     let seen_to = Write { space: Space::Meta, row: Bytes::from_static(rows::LOST), value: None };
     let mut writes = vec![seen_to];
     writes.extend(outdated);
-    writes.push(node.steps().leap(node.clock().wall_ms()));
-    writes.extend(node.doubt().begin(why, owned(node.id(), &node.view()), node.clock().now()));
+    writes.push(replica.steps.leap(replica.clock.wall_ms()));
+    writes.extend(replica.doubt.begin(
+        why,
+        owned(replica.cluster.id, &replica.cluster.view()),
+        replica.clock.now(),
+    ));
     writes
 }
 
 /// A node that has lost memory learns of a newer view, by which it owns more than it knew. It may have copied that once, and
 /// counts as an owner for it; what it copied is lost. The writes belong into the commit of the view.
-pub(crate) fn doubt_new(node: &Local, next: &View) -> Vec<Write> {
-    let view = node.view();
-    let mut new = owned(node.id(), next);
-    new.retain(|(partition, _)| !view.owners(*partition).contains(node.id()));
+pub(crate) fn doubt_new(replica: &LocalReplica, next: &View) -> Vec<Write> {
+    let view = replica.cluster.view();
+    let mut new = owned(replica.cluster.id, next);
+    new.retain(|(partition, _)| !view.owners(*partition).contains(replica.cluster.id));
     if new.is_empty() {
         return Vec::new();
     }
-    let why = match node.doubt().why() {
+    let why = match replica.doubt.why() {
         none if none.is_empty() => "it lost memory before".into(),
         why => why,
     };
-    node.doubt().begin(&why, new, node.clock().now())
+    replica.doubt.begin(&why, new, replica.clock.now())
 }
 
 /// The node may have voted on the membership log in a time that is lost. It needs another number to vote again.
-fn no_vote(node: &Local) -> Write {
-    node.vote_as(None);
+fn no_vote(replica: &LocalReplica) -> Write {
+    replica.lifecycle.vote_as(None);
     Write { space: Space::Meta, row: Bytes::from_static(rows::VOTER), value: None }
 }
 
@@ -286,29 +287,38 @@ fn second_process(node: NodeId, peer: NodeId) -> StoreError {
 
 /// Takes over which buckets the others know, so that a node that was empty does not serve without. Who is out of reach is
 /// heard later, and a bucket that nobody has spoken of by then is asked about when it is needed.
-async fn learn_buckets(node: &Arc<Node>, others: &[NodeId]) {
-    let have = node.buckets().digest();
+async fn learn_buckets(replica: &LocalReplica, others: &[NodeId]) {
+    let have = replica.buckets.digest();
     for (peer, reply) in
-        ask_all(node, others, Request::Buckets(BucketsQuery { have, access: true })).await
+        ask_all(&replica.cluster, others, Request::Buckets(BucketsQuery { have, access: true }))
+            .await
     {
         if let Reply::Buckets(known) = reply {
-            gossip::take_over(node, peer, &known).await;
+            gossip::take_over(replica, peer, &known).await;
         }
     }
 }
 
 /// Answers a node that has started, or has just been met, and asks what is remembered of it. If it answered a moment ago, it
 /// is asked itself: a copy of its directory may have been started while it serves.
-pub(crate) fn answer(node: Arc<Node>, asked: Recall) -> Answer {
+///
+/// `ping` builds a heartbeat for the peer, which shows whether another process uses its ID.
+pub(crate) fn answer(
+    replica: Arc<LocalReplica>,
+    asked: Recall,
+    ping: impl FnOnce() -> Request + Send + 'static,
+) -> Answer {
     let (peer, start_id) = (NodeId(asked.node), asked.start_id);
-    let recall = move |node: &Node| node.peer_commits().recall(&asked, node.is_whole());
-    if !node.failure_detector().is_up(peer) {
-        return Answer::Now(Reply::Recalled(recall(&node)));
+    let recall = move |replica: &LocalReplica| {
+        replica.cluster.peer_commits.recall(&asked, replica.lifecycle.is_whole())
+    };
+    if !replica.cluster.failure_detector.is_up(peer) {
+        return Answer::Now(Reply::Recalled(recall(&replica)));
     }
     Answer::Later(Box::pin(async move {
-        let ping = failure_detector::ping(&node, peer);
-        let envelope = node.envelope(node.clock().now() + ELSEWHERE_LIMIT, 0);
-        let call = node.transport().call(peer, Lane::Control, envelope, ping);
+        let ping = ping();
+        let envelope = replica.cluster.envelope(replica.clock.now() + ELSEWHERE_LIMIT, 0);
+        let call = replica.cluster.transport.call(peer, Lane::Control, envelope, ping);
         // a node that has not begun to serve answers no ping
         let elsewhere = match tokio::time::timeout(ELSEWHERE_LIMIT, call).await {
             Ok(Ok((_, Reply::Pong(pong)))) => {
@@ -318,7 +328,7 @@ pub(crate) fn answer(node: Arc<Node>, asked: Recall) -> Answer {
         };
         Reply::Recalled(match elsewhere {
             true => Recalled { vouches: false, elsewhere, commit: Commit::default() },
-            false => recall(&node),
+            false => recall(&replica),
         })
     }))
 }
@@ -338,9 +348,9 @@ fn owned(me: NodeId, view: &View) -> Vec<(Partition, BTreeSet<NodeId>)> {
 
 /// Puts a question to some peers at once, and gives the answers of those who answer in time. Who cannot be reached holds
 /// up nobody for long.
-async fn ask_all(node: &Arc<Node>, peers: &[NodeId], request: Request) -> Vec<(NodeId, Reply)> {
+async fn ask_all(cluster: &Cluster, peers: &[NodeId], request: Request) -> Vec<(NodeId, Reply)> {
     let mut asked: FuturesUnordered<_> =
-        peers.iter().map(|peer| ask(node, *peer, request.clone())).collect();
+        peers.iter().map(|peer| ask(cluster, *peer, request.clone())).collect();
     let mut answers = Vec::new();
     while let Some(answer) = asked.next().await {
         answers.extend(answer);
@@ -349,21 +359,21 @@ async fn ask_all(node: &Arc<Node>, peers: &[NodeId], request: Request) -> Vec<(N
     answers
 }
 
-async fn ask(node: &Arc<Node>, peer: NodeId, request: Request) -> Option<(NodeId, Reply)> {
-    let began = node.clock().now();
+async fn ask(cluster: &Cluster, peer: NodeId, request: Request) -> Option<(NodeId, Reply)> {
+    let began = cluster.clock.now();
     let asking = async {
         loop {
-            let envelope = node.envelope(node.clock().now() + ANSWER_LIMIT, 0);
-            let call = node.transport().call(peer, Lane::Control, envelope, request.clone());
+            let envelope = cluster.envelope(cluster.clock.now() + ANSWER_LIMIT, 0);
+            let call = cluster.transport.call(peer, Lane::Control, envelope, request.clone());
             match call.await {
                 Ok((_, Reply::Failed(_))) => return None,
                 Ok((epoch, reply)) => {
-                    node.heard_epoch(peer, epoch);
+                    cluster.heard_epoch(peer, epoch);
                     return Some((peer, reply));
                 }
                 Err(CallError::Unsendable(_)) => return None,
                 Err(CallError::Down(_) | CallError::Lost(_) | CallError::Overloaded) => {
-                    if node.clock().now() - began >= REACH_LIMIT {
+                    if cluster.clock.now() - began >= REACH_LIMIT {
                         return None;
                     }
                     tokio::time::sleep(AGAIN).await;
@@ -376,22 +386,22 @@ async fn ask(node: &Arc<Node>, peer: NodeId, request: Request) -> Option<(NodeId
 
 /// Asks a peer that was out of reach when this node began to serve, as soon as it is met. If it remembers more than was on
 /// the disk then, something is lost, and events of the old incarnation may be known that this node has not made.
-pub(crate) async fn ask_late(node: &Arc<Node>, peer: NodeId) {
-    if node.actor().is_none() || !node.peer_commits().must_ask(peer) {
+pub(crate) async fn ask_late(replica: &LocalReplica, peer: NodeId) {
+    if replica.lifecycle.actor().is_none() || !replica.cluster.peer_commits.must_ask(peer) {
         return;
     }
-    let Some((_, reply)) = ask(node, peer, recall_of(node)).await else { return };
+    let Some((_, reply)) = ask(&replica.cluster, peer, recall_of(replica)).await else { return };
     let Reply::Recalled(recalled) = &reply else { return };
     if recalled.elsewhere {
-        return node.disk().give_up(second_process(node.id(), peer));
+        return replica.disk.give_up(second_process(replica.cluster.id, peer));
     }
-    match remembers_more(node, recalled) {
-        None if recalled.vouches => agrees(node, peer),
+    match remembers_more(replica, recalled) {
+        None if recalled.vouches => agrees(replica, peer),
         None => {}
         Some(what) => {
-            if !node.has_lost() {
+            if !replica.lifecycle.has_lost() {
                 let why = format!("{peer} remembers {what}");
-                let begun = match begin_anew(node, &why) {
+                let begun = match begin_anew(replica, &why) {
                     Ok(on_disk) => on_disk.done().await,
                     Err(error) => Err(error),
                 };
@@ -399,44 +409,30 @@ pub(crate) async fn ask_late(node: &Arc<Node>, peer: NodeId) {
                     return; // the storage has failed, the node stops
                 }
             }
-            number_above_all(node, &[(peer, reply)]);
-            node.peer_commits().has_said(peer);
+            number_above_all(replica, &[(peer, reply)]);
+            replica.cluster.peer_commits.has_said(peer);
         }
     }
 }
 
-/// Whether somebody may know that this node has lost something, and has not been asked yet: too many others, the peer that wants an
-/// answer, or for the node's own reads anybody who is there.
-pub(crate) fn must_hear(node: &Local, peer: Option<NodeId>) -> bool {
-    !node.is_proven()
-        || match peer {
-            Some(peer) => node.peer_commits().must_ask(peer),
-            None => node
-                .peer_commits()
-                .unasked()
-                .into_iter()
-                .any(|other| node.failure_detector().is_up(other)),
-        }
-}
-
 /// Notes who has said that it remembers no more than this node has, and whether that is proof by now.
-fn agrees(node: &Local, peer: NodeId) {
-    node.peer_commits().has_said(peer);
-    let unasked = node.peer_commits().unasked();
-    let members = members(node);
+fn agrees(replica: &LocalReplica, peer: NodeId) {
+    replica.cluster.peer_commits.has_said(peer);
+    let unasked = replica.cluster.peer_commits.unasked();
+    let members = members(&replica.cluster);
     let silent = unasked.iter().filter(|other| members.contains(other)).count();
     if 2 * silent < 1 + members.len() {
-        node.note_proof();
+        replica.lifecycle.note_proof();
     }
 }
 
 /// The other members whose disks may come back.
-fn members(node: &Local) -> Vec<NodeId> {
-    let view = node.view();
+fn members(cluster: &Cluster) -> Vec<NodeId> {
+    let view = cluster.view();
     let may_return = |other: &NodeId| {
         view.member(*other).is_some_and(|member| member.state != MemberState::Dead)
     };
-    node.others().into_iter().filter(may_return).collect()
+    cluster.others().into_iter().filter(may_return).collect()
 }
 
 /// Takes a new incarnation while the node serves, at once, and puts all that it owns in doubt. Whatever is queued after this
@@ -444,13 +440,14 @@ fn members(node: &Local) -> Vec<NodeId> {
 ///
 /// # Errors
 /// The storage failed.
-pub(crate) fn begin_anew(node: &Local, why: &str) -> Result<Ticket, StoreError> {
-    let actor = Actor { node: node.id().0, incarnation: node.next_incarnation() };
-    node.go_on_as(actor)?;
-    let mut writes = doubt_all(node, why);
-    writes.push(no_vote(node));
+pub(crate) fn begin_anew(replica: &LocalReplica, why: &str) -> Result<Ticket, StoreError> {
+    let actor =
+        Actor { node: replica.cluster.id.0, incarnation: replica.lifecycle.next_incarnation() };
+    replica.lifecycle.go_on_as(actor)?;
+    let mut writes = doubt_all(replica, why);
+    writes.push(no_vote(replica));
     writes
         .push(meta::write(Bytes::from_static(rows::INCARNATION), &actor.incarnation.to_be_bytes()));
     tracing::warn!(incarnation = actor.incarnation, why, "{LOST_WORDS}");
-    Ok(node.disk().write(writes, Ack::Durable))
+    Ok(replica.disk.write(writes, Ack::Durable))
 }

@@ -1,56 +1,51 @@
 //! Which part of the node a request goes to, and which requests are refused before anything is done.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc};
 
-use atoll_ring::{ClusterId, Epoch, NodeId, Partition, Token};
+use atoll_ring::{ClusterId, Epoch, NodeId, Partition};
 use atoll_transport::{Answer, Caller, Handler, Holder};
 use atoll_wire::{
-    Access, BucketChange, BucketId, Change as ChangeOfBuckets, Deed, Envelope, ErrorCode, Failure,
-    Ping, Pong, Raft, RaftReply, Reply, Request, Right, Role, Roots, ViewReply,
-    limits::TIMEOUT_MS_MAX,
+    Access, BucketChange, Change as ChangeOfBuckets, Deed, Envelope, ErrorCode, Failure, Ping,
+    Pong, Raft, RaftReply, Reply, Request, Right, Role, Roots, ViewReply,
 };
 use futures_util::FutureExt as _;
-use tokio::{sync::watch, time::Instant};
+use tokio::sync::watch;
 
-use super::Node;
+use super::{Node, heartbeat};
 use crate::{
-    audit, backup, collection,
+    audit, backup,
+    cluster::{
+        authorization::{self, Verdict},
+        catch_up,
+    },
+    collection::{member, remains},
     coordinate::{
         explain::explain,
-        fair_share::{Share, Turn},
         get::get,
         list::{list, scan},
-        load_shedding::Taken,
         many::many,
-        trace::{Traced, Tracing},
         write::write,
     },
-    membership::{
-        self,
-        authorization::{self, Verdict},
-        catch_up, permissions, startup,
-    },
+    membership::{self, startup},
     rebalance,
     repair::{self, dump},
-    replica::{self, buckets, fence},
-    strong,
-    testing::{faults, short_paths},
-    threads::{self, Scope},
+    replica::{self, buckets, fence, permissions},
+    request::{
+        Due, failed,
+        fair_share::{Share, Turn},
+        load_shedding::Taken,
+        time_left,
+        trace::{Traced, Tracing},
+    },
+    short_paths,
+    strong::{self, transact::transact},
+    testing::faults,
+    threads,
 };
-
-/// Until when an answer is of use, and what it belongs to.
-#[derive(Clone, Copy)]
-pub(crate) struct Due {
-    pub(crate) deadline: Instant,
-    pub(crate) operation: u128,
-    pub(crate) bucket: BucketId,
-    /// Whether its steps are noted.
-    pub(crate) traced: Traced,
-}
 
 impl Handler for Node {
     fn node(&self) -> NodeId {
-        self.id
+        self.cluster.id
     }
 
     fn cluster(&self) -> ClusterId {
@@ -62,21 +57,21 @@ impl Handler for Node {
     }
 
     fn access(&self) -> watch::Receiver<Arc<Access>> {
-        self.buckets.access().subscribe()
+        self.replica.buckets.access().subscribe()
     }
 
     fn turned_away(&self, who: &Holder, from: SocketAddr, why: &str) {
         tracing::debug!(who = who.name, %from, why, "turned away");
-        if let Some(log) = self.audit() {
+        if let Some(log) = self.permissions.audit() {
             log.refused(who, Some(from), "connect", why);
         }
     }
 
     fn handle(self: Arc<Self>, caller: Caller, envelope: Envelope, request: Request) -> Answer {
-        let scope = self.scope_of_request(envelope.bucket, &request);
+        let scope = self.cluster.scope_of_request(envelope.bucket, &request);
         let answer = scope.run(|| {
             self.meet(&caller, &envelope);
-            match self.audit() {
+            match self.permissions.audit() {
                 None => self.judge(caller, envelope, request),
                 Some(_) => self.judge_and_note(caller, envelope, request),
             }
@@ -89,28 +84,12 @@ impl Handler for Node {
 }
 
 impl Node {
-    /// What the steps of a request need to themselves.
-    pub(crate) fn scope_of_request(&self, bucket: BucketId, request: &Request) -> Scope {
-        match request {
-            Request::Get(asked) => self.scope_of(bucket, &asked.key),
-            Request::Write(asked) => self.scope_of(bucket, &asked.key),
-            Request::StrongWrite(asked) => self.scope_of(bucket, &asked.write.key),
-            Request::Fetch(asked) => self.scope_of(bucket, &asked.key),
-            Request::Replicate(asked) => self.scope_of(bucket, &asked.key),
-            // each of their keys enters its own
-            Request::Batch(_) | Request::Many(_) | Request::Transact(_) => Scope::Shared,
-            // they change nothing, and anybody may ask at any rate
-            Request::View(_) | Request::Status(_) | Request::Legs(_) => Scope::Shared,
-            _ => Scope::Node,
-        }
-    }
-
     fn judge(self: Arc<Self>, caller: Caller, envelope: Envelope, request: Request) -> Answer {
-        match authorization::judge(&self, &caller, &envelope, &request) {
+        match authorization::judge(&self.cluster, &caller, &envelope, &request) {
             Verdict::Served => self.serve(caller, envelope, request),
             Verdict::Refused(failure) => {
                 let kind = format!("{:?}", request.kind()).to_lowercase();
-                self.note_refused(&caller, &kind, &failure);
+                self.permissions.note_refused(&caller, &kind, &failure);
                 Answer::Now(failed(failure))
             }
             Verdict::AfterCatchUp => {
@@ -126,12 +105,14 @@ impl Node {
         envelope: Envelope,
         request: Request,
     ) -> Answer {
-        let Some(deed) = audit::deed(&self, &envelope, &request) else {
+        let Some(deed) =
+            audit::deed(&envelope, &request, |bucket| self.replica.buckets.known(bucket))
+        else {
             return self.judge(caller, envelope, request);
         };
         let (who, from, node) = (caller.holder.clone(), caller.address, self.clone());
         let note = move |reply: &Reply| {
-            if let Some(log) = node.audit() {
+            if let Some(log) = node.permissions.audit() {
                 log.done(&who, from, &deed, reply);
             }
         };
@@ -156,14 +137,14 @@ impl Node {
         request: Request,
     ) -> Reply {
         let deadline = self.clock.now() + time_left(&envelope);
-        catch_up::reached(&self, envelope.epoch, deadline).await;
+        catch_up::reached(&self.cluster, envelope.epoch, deadline).await;
         let left = deadline.saturating_duration_since(self.clock.now());
         envelope.left_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
-        let answer = match authorization::judge(&self, &caller, &envelope, &request) {
+        let answer = match authorization::judge(&self.cluster, &caller, &envelope, &request) {
             Verdict::Served => self.serve(caller, envelope, request),
             Verdict::Refused(failure) => {
                 let kind = format!("{:?}", request.kind()).to_lowercase();
-                self.note_refused(&caller, &kind, &failure);
+                self.permissions.note_refused(&caller, &kind, &failure);
                 return failed(failure);
             }
             Verdict::AfterCatchUp => return failed(too_late()),
@@ -176,9 +157,10 @@ impl Node {
 
     /// Gives a request that may be made to the part of the node that it is for.
     fn serve(self: Arc<Self>, caller: Caller, envelope: Envelope, request: Request) -> Answer {
-        let (now, due) = (self.clock.now(), self.due(&envelope));
+        let (me, now) = (self.cluster.id, self.clock.now());
+        let due = Due::of(&envelope, now);
         let at_any_time = is_answered_at_any_time(&request);
-        if !at_any_time && self.actor().is_none() {
+        if !at_any_time && self.replica.lifecycle.actor().is_none() {
             return Answer::Now(failed(self.not_yet()));
         }
         // what nodes ask for themselves has no number, and whoever watches the ring or asks how we are wants nothing served
@@ -186,7 +168,7 @@ impl Node {
             && !at_any_time
             && !matches!(request, Request::Backup(_) | Request::Remains(_))
         {
-            self.repair.served(now);
+            self.activity.served(now);
         }
         match request {
             // what clients ask for: a node takes on no more of it than it can do
@@ -200,7 +182,7 @@ impl Node {
                     return self.take_on_and_serve(None, caller, envelope, request, due);
                 }
                 let keeps_up = self.load_shedder.keeps_up();
-                let turn = match self.fair_shares().ask(caller.holder.id, keeps_up, now) {
+                let turn = match self.fair_shares.ask(caller.holder.id, keeps_up, now) {
                     Turn::Now(share) => {
                         return self.take_on_and_serve(Some(share), caller, envelope, request, due);
                     }
@@ -218,98 +200,112 @@ impl Node {
             }
             // what belongs to a request that another node has taken on
             Request::Replicate(asked) => {
-                let owner = asked.hint_for.map_or(self.id, NodeId);
+                let owner = asked.hint_for.map_or(me, NodeId);
                 let key = asked.key.clone();
                 self.about_key(envelope, owner, &key, due, move |node, envelope, due| {
-                    Answer::Later(Box::pin(replica::replicate(node, envelope, asked, due)))
+                    Answer::Later(Box::pin(async move {
+                        replica::replicate(&node.replica, &envelope, &asked, due).await
+                    }))
                 })
             }
             Request::Fetch(asked) => {
                 let key = asked.key.clone();
-                self.clone().about_key(envelope, self.id, &key, due, move |node, envelope, due| {
-                    replica::fetch(&node, caller.node, &envelope, &asked, due)
+                self.about_key(envelope, me, &key, due, move |node, envelope, due| {
+                    replica::fetch(&node.replica, caller.node, &envelope, &asked, due)
                 })
             }
-            Request::Batch(asked) => replica::batch::answer(self, caller.node, &asked),
-            Request::Scan(asked) => Answer::Now(scan(&self, &envelope, &asked)),
+            Request::Batch(asked) => replica::batch::answer(&self.replica, caller.node, &asked),
+            Request::Scan(asked) => Answer::Now(scan(&self.replica, &envelope, &asked)),
             // questions
             Request::Explain(asked) => {
                 let key = asked.key.clone();
-                self.clone().about_key(envelope, self.id, &key, due, move |node, _, due| {
-                    match permissions::may(&node, &caller, Right::Read, due.bucket) {
-                        Ok(()) => Answer::Now(explain(&node, &asked, due)),
+                self.about_key(envelope, me, &key, due, move |node, _, due| {
+                    match node.may(&caller, Right::Read, due) {
+                        Ok(()) => {
+                            let is_in_doubt = |peer| node.repair.is_in_doubt(peer);
+                            Answer::Now(explain(&node.coordinator, &asked, due, is_in_doubt))
+                        }
                         Err(refusal) => Answer::Now(failed(refusal)),
                     }
                 })
             }
             // nobody shall take a node for ready whose process is about to end
-            Request::Status(_) => Answer::Now(match self.disk.takes_writes() {
+            Request::Status(_) => Answer::Now(match self.replica.disk.takes_writes() {
                 Ok(()) => Reply::Status(Box::new(self.status())),
                 Err(error) => failed(replica::stopping(&error)),
             }),
-            Request::Legs(_) => Answer::Now(Reply::Legs(self.peer_latencies.report())),
+            Request::Legs(_) => Answer::Now(Reply::Legs(self.coordinator.peer_latencies.report())),
             // what keeps the cluster together
             Request::Hello(_) => {
                 refused(ErrorCode::Malformed, "a hello begins a lane, nothing else")
             }
             Request::Ping(ping) => Answer::Now(self.pong(&caller, &envelope, ping)),
             Request::Recall(asked) if self.is_about(&caller, asked.node) => {
-                startup::answer(self, asked)
+                let (replica, peer) = (self.replica.clone(), NodeId(asked.node));
+                startup::answer(replica, asked, move || heartbeat::ping(&self, peer))
             }
             Request::Recall(_) => {
                 refused(ErrorCode::NotPermitted, "members ask for themselves only")
             }
             Request::View(query) => {
-                let update = catch_up::update(&self, Epoch(query.have));
+                let update = catch_up::update(&self.cluster, Epoch(query.have));
                 let view = postcard::to_stdvec(&update).expect("a view is plain data");
                 Answer::Now(Reply::View(ViewReply { view: view.into() }))
             }
             Request::Propose(proposal) => {
-                Answer::Later(Box::pin(membership::propose(self, caller, proposal)))
+                let reply = membership::propose(self.membership.clone(), caller, proposal);
+                Answer::Later(Box::pin(reply))
             }
             Request::Raft(raft) => self.hear_voter(&caller, raft),
-            Request::Buckets(query) => Answer::Now(buckets::answer::all(&self, &query, &caller)),
+            Request::Buckets(query) => {
+                Answer::Now(buckets::answer::all(&self.replica, &query, &caller))
+            }
             Request::BucketChange(asked) => {
-                Answer::Later(Box::pin(buckets::answer::change(self, caller, asked, due.deadline)))
+                let (replica, permissions) = (self.replica.clone(), self.permissions.clone());
+                let change =
+                    buckets::answer::change(replica, permissions, caller, asked, due.deadline);
+                Answer::Later(Box::pin(change))
             }
             // partitions that move
             // the reply's epoch is read after this step, and would vouch for a report of the view before
             Request::Moves(_) if envelope.role == Role::Node && envelope.epoch > self.epoch() => {
                 refused(ErrorCode::StaleView, "this node has not heard of that view yet")
             }
-            Request::Moves(_) => Answer::Now(Reply::Moves(rebalance::report(&self))),
-            Request::Copy(copy) => rebalance::send_page(&self, caller, &copy),
-            Request::Covered(asked) => rebalance::covers(&self, caller, &asked),
+            Request::Moves(_) => Answer::Now(Reply::Moves(rebalance::report(&self.rebalance))),
+            Request::Copy(copy) => rebalance::send_page(&self.rebalance, caller, &copy),
+            Request::Covered(asked) => rebalance::covers(&self.rebalance, caller, &asked),
             // anti-entropy
             Request::CompareRoots(_) | Request::Compare(_) | Request::Entries(_) => {
-                Answer::Now(repair::answer::answer(&self, caller, &envelope, &request))
+                Answer::Now(repair::answer::answer(&self.repair, caller, &envelope, &request))
             }
             Request::Collect(asked) => {
-                Answer::Later(Box::pin(collection::member::answer(self, envelope.epoch, asked)))
+                let collection = self.collection.clone();
+                Answer::Later(Box::pin(member::answer(collection, envelope.epoch, asked)))
             }
             // what operators ask for
             Request::Remains(asked) => {
-                Answer::Now(collection::remains::answer(&self, envelope.bucket, &asked))
+                Answer::Now(remains::answer(&self.replica, envelope.bucket, &asked))
             }
-            Request::Faults(asked) => Answer::Now(faults::answer(&self, &asked)),
-            Request::Backup(asked) => Answer::Later(Box::pin(backup::answer(self, asked))),
-            Request::Dump(asked) => Answer::Now(dump::dump(&self, &asked)),
-            Request::RepairStatus(_) => Answer::Now(Reply::RepairStatus(self.repair.report(&self))),
+            Request::Faults(asked) => {
+                let standing = self.standing_faults.get().map(Arc::as_ref);
+                Answer::Now(faults::answer(me, standing, &asked))
+            }
+            Request::Backup(asked) => {
+                Answer::Later(Box::pin(backup::answer(self.backups.clone(), asked)))
+            }
+            Request::Dump(asked) => Answer::Now(dump::dump(&self.replica, &asked)),
+            Request::RepairStatus(_) => Answer::Now(Reply::RepairStatus(self.repair.report())),
             Request::RepairRun(run) => {
                 if run.accept_loss {
                     let all = self.view().partitions().all();
                     let named = |at: &Partition| run.partition.is_none_or(|only| at.0 == only);
                     tracing::warn!(partition = ?run.partition, "what is left is accepted as all there is");
-                    all.filter(named).for_each(|partition| self.doubt.accept(partition));
+                    all.filter(named).for_each(|partition| self.replica.doubt.accept(partition));
                 }
                 Answer::Now(Reply::RepairRun(self.repair.run(run.partition.map(Partition))))
             }
         }
     }
-}
-
-fn time_left(envelope: &Envelope) -> Duration {
-    Duration::from_millis(u64::from(envelope.left_ms.min(TIMEOUT_MS_MAX)))
 }
 
 /// What a node answers before it knows what it may say. The rest waits until it serves.
@@ -344,16 +340,16 @@ impl Node {
     /// Learns from whoever speaks: that it is there, where, and whether the ring has changed.
     fn meet(self: &Arc<Self>, caller: &Caller, envelope: &Envelope) {
         let Some(peer) = caller.node else { return };
-        if !self.failure_detector.is_up(peer) {
-            self.transport.heard_from(peer);
+        if !self.cluster.failure_detector.is_up(peer) {
+            self.cluster.transport.heard_from(peer);
         }
         if envelope.epoch > self.epoch()
             && let Some(address) = caller.address
-            && authorization::is_believed(self, peer)
+            && authorization::is_believed(&self.cluster, peer)
         {
-            self.transport.meet(peer, address); // or nobody could be asked for the view that we miss
+            self.cluster.transport.meet(peer, address); // or nobody could be asked for the view that we miss
         }
-        self.heard_epoch(peer, envelope.epoch);
+        self.cluster.heard_epoch(peer, envelope.epoch);
     }
 
     /// Takes on a request of a client whose turn it is, if the node keeps up.
@@ -365,7 +361,7 @@ impl Node {
         request: Request,
         due: Due,
     ) -> Answer {
-        match self.take_on(share, self.clock.now()) {
+        match self.load_shedder.take_on(share, &*self.clock) {
             Ok(taken) => self.serve_client(taken, caller, envelope, request, due),
             Err(refusal) => Answer::Now(failed(refusal)),
         }
@@ -380,6 +376,7 @@ impl Node {
         request: Request,
         due: Due,
     ) -> Answer {
+        let me = self.cluster.id;
         if envelope.left_ms == 0 {
             return Answer::Now(failed(too_late()));
         }
@@ -387,61 +384,69 @@ impl Node {
             Request::Write(asked) => {
                 let asked = permissions::of_user(&caller, asked);
                 let key = asked.key.clone();
-                self.clone().about_key(envelope, self.id, &key, due, move |node, _, due| {
-                    match permissions::may(&node, &caller, Right::Write, due.bucket) {
-                        Ok(()) => until_answered(taken, write(node, asked, due)),
+                self.about_key(envelope, me, &key, due, move |node, _, due| {
+                    match node.may(&caller, Right::Write, due) {
+                        Ok(()) => {
+                            until_answered(taken, write(node.coordinator.clone(), asked, due))
+                        }
                         Err(refusal) => Answer::Now(failed(refusal)),
                     }
                 })
             }
             Request::StrongWrite(asked) => {
                 let key = asked.write.key.clone();
-                self.clone().about_key(envelope, self.id, &key, due, move |node, _, due| {
-                    match permissions::may(&node, &caller, Right::Write, due.bucket) {
-                        Ok(()) => until_answered(taken, strong::write::answer_to(node, asked, due)),
+                self.about_key(envelope, me, &key, due, move |node, _, due| {
+                    match node.may(&caller, Right::Write, due) {
+                        Ok(()) => until_answered(taken, async move {
+                            strong::write::answer_to(&node.strong, asked, due).await
+                        }),
                         Err(refusal) => Answer::Now(failed(refusal)),
                     }
                 })
             }
             Request::Get(asked) => {
                 let key = asked.key.clone();
-                self.clone().about_key(envelope, self.id, &key, due, move |node, _, due| {
-                    match permissions::may(&node, &caller, Right::Read, due.bucket) {
+                self.about_key(envelope, me, &key, due, move |node, _, due| {
+                    match node.may(&caller, Right::Read, due) {
                         // who waits is no work
-                        Ok(()) if let Some(than) = asked.newer_than => {
-                            Answer::Later(Box::pin(strong::watch::newer(node, asked, than, due)))
-                        }
+                        Ok(()) if let Some(than) = asked.newer_than => Answer::Later(Box::pin(
+                            strong::watch::newer(node.strong.clone(), asked, than, due),
+                        )),
                         Ok(()) if node.reads_in_place() => {
-                            until_answered(taken, get(node, asked, due)).begun()
+                            until_answered(taken, get(node.coordinator.clone(), asked, due)).begun()
                         }
-                        Ok(()) => until_answered(taken, get(node, asked, due)),
+                        Ok(()) => until_answered(taken, get(node.coordinator.clone(), asked, due)),
                         Err(refusal) => Answer::Now(failed(refusal)),
                     }
                 })
             }
-            Request::Many(asked) => {
-                until_answered(taken, many(self, caller, asked, due, envelope.trace))
-            }
+            Request::Many(asked) => until_answered(taken, async move {
+                many(&self.coordinator, caller, asked, due, envelope.trace).await
+            }),
             Request::Transact(asked) => {
                 let first = asked.read().and_then(|parts| parts.into_iter().next());
                 let key = first.map(|part| part.key).unwrap_or_default();
-                self.clone().about_key(envelope, self.id, &key, due, move |node, _, due| {
-                    match permissions::may(&node, &caller, Right::Write, due.bucket) {
-                        Ok(()) => {
-                            until_answered(taken, strong::transact::transact(node, asked, due))
-                        }
+                self.about_key(envelope, me, &key, due, move |node, _, due| {
+                    match node.may(&caller, Right::Write, due) {
+                        Ok(()) => until_answered(taken, transact(node.strong.clone(), asked, due)),
                         Err(refusal) => Answer::Now(failed(refusal)),
                     }
                 })
             }
-            Request::List(asked) => {
-                match permissions::may(&self, &caller, Right::Read, due.bucket) {
-                    Ok(()) => until_answered(taken, list(self, asked, due)),
-                    Err(refusal) => Answer::Now(failed(refusal)),
+            Request::List(asked) => match self.may(&caller, Right::Read, due) {
+                Ok(()) => {
+                    let reply = async move { list(&self.coordinator, &asked, due).await };
+                    until_answered(taken, reply)
                 }
-            }
+                Err(refusal) => Answer::Now(failed(refusal)),
+            },
             _ => unreachable!("clients ask for these"),
         }
+    }
+
+    /// Checks that the caller has a right to the bucket of the request.
+    fn may(&self, caller: &Caller, right: Right, due: Due) -> Result<(), Failure> {
+        permissions::may(&self.permissions, caller, right, due.bucket)
     }
 
     /// Whether a read begins without a task of its own. As a task it is in a queue of ours: there what is too much can be counted and
@@ -463,23 +468,23 @@ impl Node {
         if envelope.left_ms == 0 {
             return Answer::Now(failed(too_late()));
         }
-        if self.knows_enough(&envelope, owner, key) && !envelope.trace {
+        if self.replica.knows_enough(&envelope, owner, key) && !envelope.trace {
             return serve(self, envelope, due);
         }
-        let is_unheard_of = self.buckets.is_unheard_of(envelope.bucket);
-        let is_behind = self.is_behind(&envelope, owner, key);
+        let is_unheard_of = self.replica.buckets.is_unheard_of(envelope.bucket);
+        let is_behind = self.replica.is_behind(&envelope, owner, key);
         Answer::Later(Box::pin(async move {
-            let tracing = envelope.trace.then(|| Tracing::begin(&self, self.clock.now()));
+            let tracing = envelope.trace.then(|| Tracing::begin(&self.traces, self.clock.now()));
             let traced = tracing.as_ref().map_or(Traced::No, Tracing::traced);
             let due = Due { traced, ..due };
             if is_unheard_of {
-                buckets::gossip::learn(&self, envelope.bucket, due.deadline).await;
+                buckets::gossip::learn(&self.replica, envelope.bucket, due.deadline).await;
             }
             if is_behind {
-                fence::wait_for(&self, envelope.epoch, due.deadline).await;
+                fence::wait_for(&self.cluster, envelope.epoch, due.deadline).await;
             }
             if is_unheard_of || is_behind {
-                self.note(due, Deed::CaughtUp);
+                self.traces.note(due, Deed::CaughtUp);
             }
             let reply = match serve(self, envelope, due) {
                 Answer::Now(reply) => reply,
@@ -492,43 +497,28 @@ impl Node {
         }))
     }
 
-    /// Whether this node knows the bucket, and as much of the ring as whoever has planned a request about a key.
-    pub(crate) fn knows_enough(&self, envelope: &Envelope, owner: NodeId, key: &[u8]) -> bool {
-        !self.buckets.is_unheard_of(envelope.bucket) && !self.is_behind(envelope, owner, key)
-    }
-
-    /// Until when an answer to this is of use.
-    pub(crate) fn due(&self, envelope: &Envelope) -> Due {
-        Due {
-            deadline: self.clock.now() + time_left(envelope),
-            operation: envelope.operation,
-            bucket: envelope.bucket,
-            traced: Traced::No,
-        }
-    }
-
     /// The answer to a ping: what this node holds and knows, in a few numbers.
     fn pong(self: &Arc<Self>, caller: &Caller, envelope: &Envelope, ping: Ping) -> Reply {
         let sender = NodeId(ping.node);
         if caller.node == Some(sender) {
-            self.peer_commits.heard(sender, ping.commit);
-            buckets::gossip::heard(self, sender, ping.buckets);
+            self.cluster.peer_commits.heard(sender, ping.commit);
+            buckets::gossip::heard(&self.replica, sender, ping.buckets);
         }
-        if self.actor().is_none() {
+        if self.replica.lifecycle.actor().is_none() {
             return failed(self.not_yet()); // so that nobody counts on us
         }
         let mut roots = Roots::default();
         if let Some(peer) = caller.node {
-            self.repair.heard(self, peer, ping.roots, envelope.epoch);
-            roots = self.repair.roots(self, peer);
+            self.repair.heard(peer, ping.roots, envelope.epoch);
+            roots = self.repair.roots(peer);
         }
         Reply::Pong(Pong {
-            node: self.id.0,
-            start_id: self.start_id(),
-            commit: self.peer_commits.to_tell(sender),
+            node: self.cluster.id.0,
+            start_id: self.replica.lifecycle.start_id(),
+            commit: self.cluster.peer_commits.to_tell(sender),
             roots,
             wall_ms: self.clock.wall_ms(),
-            buckets: self.buckets.digest(),
+            buckets: self.replica.buckets.digest(),
         })
     }
 
@@ -538,7 +528,7 @@ impl Node {
             let detail = "only voters speak of the log, and they say who they are";
             return refused(ErrorCode::NotPermitted, detail);
         };
-        let heard = self.log.hear(peer, raft.message);
+        let heard = self.membership.log.hear(peer, raft.message);
         Answer::Later(Box::pin(async move {
             match heard.await {
                 Ok(message) => Reply::Raft(RaftReply { message }),
@@ -549,25 +539,15 @@ impl Node {
 
     /// The refusal of a node that does not serve yet.
     fn not_yet(&self) -> Failure {
-        let detail = format!("{} is starting: {}", self.id, self.rising());
+        let detail =
+            format!("{} is starting: {}", self.cluster.id, self.replica.lifecycle.rising());
         Failure { retry_after_ms: 1000, ..Failure::refused(ErrorCode::Rising, detail) }
     }
 
     /// Whether a member speaks of itself.
     fn is_about(&self, caller: &Caller, node: u32) -> bool {
         let node = NodeId(node);
-        caller.node == Some(node) && node != self.id && self.view().member(node).is_some()
-    }
-
-    /// Whether another node has planned with a view that may know more of this key: one that is newer than ours, when as far
-    /// as we know we do not own the key, or whoever we shall stand in for does not. An owner need not know the newest view to
-    /// give or take a state, but for one of a strong key.
-    fn is_behind(&self, envelope: &Envelope, owner: NodeId, key: &[u8]) -> bool {
-        let (view, bucket) = (self.view(), envelope.bucket);
-        envelope.role == Role::Node && envelope.epoch > view.epoch() && {
-            let partition = view.partition(Token::of(&bucket.0, key));
-            strong::is_strong(self, bucket) || !fence::keeps_as(self, owner, partition, bucket)
-        }
+        caller.node == Some(node) && node != self.cluster.id && self.view().member(node).is_some()
     }
 }
 
@@ -578,9 +558,4 @@ fn refused(code: ErrorCode, detail: impl Into<String>) -> Answer {
 fn too_late() -> Failure {
     let detail = "the time of the request was over when it arrived";
     Failure::refused(ErrorCode::DeadlinePassed, detail)
-}
-
-/// A failure as a reply.
-pub(crate) fn failed(failure: Failure) -> Reply {
-    Reply::Failed(Box::new(failure))
 }

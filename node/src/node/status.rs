@@ -1,7 +1,5 @@
 //! What a node says of itself.
 
-use std::sync::atomic::Ordering;
-
 use atoll_transport::Handler as _;
 use atoll_wire::NodeStatus;
 
@@ -9,51 +7,51 @@ use super::Node;
 
 impl Node {
     pub(super) fn status(&self) -> NodeStatus {
-        let tombstones = self.repair.trees.tombstones(None);
-        let collection = self.collection().status(self);
+        let tombstones = self.replica.trees.tombstones(None);
+        let collection = self.collection.status();
         NodeStatus {
-            node: self.id.0,
-            incarnation: self.incarnation(),
+            node: self.cluster.id.0,
+            incarnation: self.replica.lifecycle.incarnation(),
             epoch: self.epoch().0,
             version: env!("CARGO_PKG_VERSION").into(),
             uptime_ms: u64::try_from((self.clock.now() - self.started).as_millis()).unwrap_or(0),
             wall_ms: self.clock.wall_ms(),
-            clock_ahead_ms: self.hybrid_clock.ahead_ms(&*self.clock),
-            clock_problem: self.hybrid_clock.why_not(&*self.clock),
+            clock_ahead_ms: self.cluster.hybrid_clock.ahead_ms(&*self.clock),
+            clock_problem: self.cluster.hybrid_clock.why_not(&*self.clock),
             resident_bytes: resident_bytes(),
             cpu_micros: cpu_micros(),
-            keys: self.repair.trees.all_keys(),
-            disk_bytes: self.disk.disk_bytes(),
-            free_bytes: self.disk_space.free_bytes(),
-            read_only: self.disk_space.read_only(),
+            keys: self.replica.trees.all_keys(),
+            disk_bytes: self.replica.disk.disk_bytes(),
+            free_bytes: self.replica.disk_space.free_bytes(),
+            read_only: self.replica.disk_space.read_only(),
             certificate_expires_ms: self.certificate.expires_ms(),
             certificate_problem: self.certificate.problem(),
-            durable_sequence: self.disk.commit().sequence,
-            rising: self.rising(),
-            doubt: self.doubt.why(),
+            durable_sequence: self.replica.disk.commit().sequence,
+            rising: self.replica.lifecycle.rising(),
+            doubt: self.replica.doubt.why(),
             partitions_in_doubt: u32::try_from(
-                self.doubt.partition_count(self.buckets.any_strong()),
+                self.replica.doubt.partition_count(self.replica.buckets.any_strong()),
             )
             .unwrap_or(u32::MAX),
-            keys_in_doubt: self.doubt.key_count() as u64,
+            keys_in_doubt: self.replica.doubt.key_count() as u64,
             tombstones: tombstones.to_collect + tombstones.permanent,
-            scrubbed: self.scrubbed.rows(),
-            scrubs: self.scrubbed.scrubs(),
-            hints: self.hints.total(),
-            hint_bytes: self.hints.bytes(),
-            hints_refused: self.hints.refused(),
-            corrupt_records: self.counts.corrupt.load(Ordering::Relaxed),
-            repaired: self.counts.repaired.load(Ordering::Relaxed),
+            scrubbed: self.repair.scrubbed.rows(),
+            scrubs: self.repair.scrubbed.scrubs(),
+            hints: self.replica.hints.total(),
+            hint_bytes: self.replica.hints.bytes(),
+            hints_refused: self.replica.hints.refused(),
+            corrupt_records: self.replica.corrupt_count(),
+            repaired: self.coordinator.repair_count(),
             exchanged: self.repair.exchanged(),
-            compared_ms_ago: self.repair.compared_ms_ago(self),
-            writes: self.counts.writes.load(Ordering::Relaxed),
-            reads: self.counts.reads.load(Ordering::Relaxed),
-            hedges: self.hedge.sent(),
+            compared_ms_ago: self.repair.compared_ms_ago(),
+            writes: self.request_stats.write_count(),
+            reads: self.request_stats.read_count(),
+            hedges: self.coordinator.hedge.sent(),
             write_times: self.request_stats.write_times(),
             read_times: self.request_stats.read_times(),
             unmet: self.request_stats.unmet(),
             reads_behind: self.request_stats.reads_behind(),
-            peers: self.failure_detector.status(|peer| self.hints.count(peer)),
+            peers: self.cluster.failure_detector.status(|peer| self.replica.hints.count(peer)),
             unheard: self.unheard(),
             collected: collection.collected,
             expired: collection.expired,
@@ -63,8 +61,11 @@ impl Node {
     }
 
     fn unheard(&self) -> Vec<u32> {
-        let unasked = self.peer_commits.unasked().into_iter();
-        unasked.filter(|peer| self.failure_detector.is_up(*peer)).map(|peer| peer.0).collect()
+        let unasked = self.cluster.peer_commits.unasked().into_iter();
+        unasked
+            .filter(|peer| self.cluster.failure_detector.is_up(*peer))
+            .map(|peer| peer.0)
+            .collect()
     }
 }
 

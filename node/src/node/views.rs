@@ -7,22 +7,45 @@
 use std::sync::Arc;
 
 use atoll_ring::{Entry, Epoch, NodeId, Partition, View};
+use atoll_transport::Boxed;
 use atoll_wire::Ack;
 use bytes::Bytes;
 
-use super::Node;
+use super::{Node, heartbeat};
 use crate::{
-    membership::{authorization, catch_up::CatchUp, failure_detector, startup},
+    cluster::catch_up,
+    membership::{ViewAdopter, startup},
+    mutation::{self, Mutation},
+    replica::strong::moves,
     storage::{Space, StoreError, Write, meta, rows},
-    strong,
-    testing::mutation::{self, Mutation},
     threads::Scope,
 };
 
 /// Entries that are kept, for whoever is that far behind and for people. A view of all before them is sent instead.
 const PASSED_MAX: u64 = 512;
 
+impl ViewAdopter for Node {
+    fn adopt_view(
+        self: Arc<Self>,
+        next: View,
+        passed: Vec<Entry>,
+        riders: Vec<Write>,
+    ) -> Boxed<Result<(), StoreError>> {
+        Box::pin(async move { self.adopt(next, &passed, riders).await })
+    }
+}
+
 impl Node {
+    /// Adopts the view of any peer that is ahead. Returns when the storage fails.
+    pub(super) async fn follow_views(self: Arc<Self>) {
+        loop {
+            let (view, passed) = catch_up::next_view(&self.cluster).await;
+            if self.adopt(view, &passed, Vec::new()).await.is_err() {
+                return;
+            }
+        }
+    }
+
     /// Takes over a newer view, and what led to it as far as it is known; writes of the log's own go along in the same
     /// commit. Does nothing but those writes if the view is not newer than ours.
     ///
@@ -56,15 +79,20 @@ impl Node {
             }
         }
         if newer {
-            riders.extend(strong::moves::begin_empty(self, &next)?);
+            riders.extend(moves::begin_empty(&self.replica, &next)?);
         }
         let mut has_doubted_new = false;
         loop {
             if newer {
-                riders.extend(self.doubt.follow(&self.view(), &next, self.id, self.clock.now()));
-                let is_forgetful = self.view_confirmation.is_forgetful();
+                riders.extend(self.replica.doubt.follow(
+                    &self.view(),
+                    &next,
+                    self.cluster.id,
+                    self.clock.now(),
+                ));
+                let is_forgetful = self.cluster.view_confirmation.is_forgetful();
                 if is_forgetful && !has_doubted_new && !mutation::is_on(Mutation::TrustView) {
-                    riders.extend(startup::doubt_new(self, &next));
+                    riders.extend(startup::doubt_new(&self.replica, &next));
                     has_doubted_new = true;
                 }
             }
@@ -72,7 +100,7 @@ impl Node {
                 break;
             }
             // while this is written the node may notice that it has lost memory, and doubts what it owns by the view before: so once more
-            self.disk.write(std::mem::take(&mut riders), Ack::Durable).done().await?;
+            self.replica.disk.write(std::mem::take(&mut riders), Ack::Durable).done().await?;
         }
         if newer { self.publish(Arc::new(next)) } else { Ok(()) }
     }
@@ -80,57 +108,46 @@ impl Node {
     /// All parts follow the view, in one step.
     fn publish(self: &Arc<Self>, next: Arc<View>) -> Result<(), StoreError> {
         Scope::Node.assert_held();
-        let before =
-            std::mem::replace(&mut *self.view.write().expect("no panic holds it"), next.clone());
+        let before = self.cluster.replace_view(next.clone());
         tracing::info!(from = %before.epoch(), to = %next.epoch(), "new view");
-        if next.member(self.id).is_none() {
-            let removed = StoreError(match next.removed_since(self.id) {
-                Some(since) => format!("{} was removed from the ring in epoch {since}", self.id),
-                None => format!("{} is no member of the ring", self.id),
+        if next.member(self.cluster.id).is_none() {
+            let removed = StoreError(match next.removed_since(self.cluster.id) {
+                Some(since) => {
+                    format!("{} was removed from the ring in epoch {since}", self.cluster.id)
+                }
+                None => format!("{} is no member of the ring", self.cluster.id),
             });
-            self.disk.give_up(removed); // nothing is acknowledged under this id any more
+            self.replica.disk.give_up(removed); // nothing is acknowledged under this id any more
             return Ok(());
         }
-        if mutation::is_on(Mutation::ForgetLease) && self.actor().is_some() {
-            let keeps = |view: &View, at| view.owners(at).contains(self.id);
+        if mutation::is_on(Mutation::ForgetLease) && self.replica.lifecycle.actor().is_some() {
+            let keeps = |view: &View, at| view.owners(at).contains(self.cluster.id);
             let lost = |at: &Partition| keeps(&before, *at) && !keeps(&next, *at);
-            next.partitions().all().filter(lost).for_each(|at| self.life().leases.forget(at));
+            next.partitions()
+                .all()
+                .filter(lost)
+                .for_each(|at| self.replica.lifecycle.life().leases.forget(at));
         }
         let members: Vec<_> =
             next.members().iter().map(|member| (member.id, member.address)).collect();
-        self.transport.follow(&members);
-        self.peer_latencies.follow(|node| next.member(node).is_some());
+        self.cluster.transport.follow(&members);
+        self.coordinator.peer_latencies.follow(|node| next.member(node).is_some());
         let others: Vec<NodeId> =
-            members.iter().map(|(id, _)| *id).filter(|id| *id != self.id).collect();
-        self.failure_detector.follow(&others);
-        self.peer_commits.follow(&next);
-        self.hybrid_clock.follow(&others);
-        self.watches().look_at_all();
-        self.floors().follow(&next, self.id);
+            members.iter().map(|(id, _)| *id).filter(|id| *id != self.cluster.id).collect();
+        self.cluster.failure_detector.follow(&others);
+        self.cluster.peer_commits.follow(&next);
+        self.cluster.hybrid_clock.follow(&others);
+        self.replica.watches.look_at_all();
+        self.replica.floors.follow(&next, self.cluster.id);
         self.repair.follow(&next)?;
         for other in others.into_iter().filter(|other| before.member(*other).is_none()) {
-            self.spawn(failure_detector::watch(self.clone(), other));
-            if self.actor().is_some() {
+            self.tasks.spawn(heartbeat::watch(self.clone(), other));
+            if self.replica.lifecycle.actor().is_some() {
                 self.care_for(other);
             }
         }
-        self.confirm_view();
-        self.catch_up.changed.notify_waiters();
+        self.cluster.confirm_view();
+        self.cluster.catch_up.changed.notify_waiters();
         Ok(())
-    }
-
-    /// A peer has spoken, and said which view it has.
-    pub(crate) fn heard_epoch(&self, peer: NodeId, epoch: Epoch) {
-        if !self.view_confirmation.is_confirmed() {
-            self.view_confirmation.heard(peer, epoch);
-            self.confirm_view();
-        }
-        if epoch > self.view().epoch() && authorization::is_believed(self, peer) {
-            self.catch_up.behind(peer, epoch);
-        }
-    }
-
-    pub(crate) fn catch_up(&self) -> &CatchUp {
-        &self.catch_up
     }
 }

@@ -12,14 +12,12 @@ use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _};
 
 use crate::{
-    node::{Local, Node},
-    replica::{Own, buckets::of_row, fence},
+    cluster::Cluster,
+    mutation::{self, Mutation},
+    rebalance::Rebalance,
+    replica::{LocalReplica, Own, buckets::of_row, fence, strong::is_strong},
     storage::{Space, StoreError, Write, rows, summary::Summary},
-    strong,
-    testing::{
-        faulty_store::Step,
-        mutation::{self, Mutation},
-    },
+    testing::faulty_store::Step,
 };
 
 /// Rows asked about at once, and the most bytes of their names.
@@ -45,13 +43,13 @@ const LOOK: usize = 64;
 type Clean = BTreeMap<Partition, Epoch>;
 
 /// Hands over whatever there is, as the views come. For ever.
-pub(crate) async fn watch(node: Arc<Node>) {
+pub(crate) async fn watch(rebalance: Arc<Rebalance>) {
     let mut clean = Clean::new();
     loop {
-        let changed = node.catch_up().changed.notified();
+        let changed = rebalance.cluster.catch_up.changed.notified();
         tokio::pin!(changed);
         changed.as_mut().enable(); // before looking, or a change in between would be missed
-        let pause = match hand_over_all(&node, &mut clean).await {
+        let pause = match hand_over_all(&rebalance, &mut clean).await {
             Ok(true) => SURVEY_EVERY,
             Ok(false) => PAUSE,
             Err(_) => return, // the storage has failed, the node stops
@@ -64,14 +62,14 @@ pub(crate) async fn watch(node: Arc<Node>) {
 }
 
 /// Goes once through all partitions in which there may be rows that this node does not keep. Whether nothing is left.
-async fn hand_over_all(node: &Arc<Node>, clean: &mut Clean) -> Result<bool, StoreError> {
-    survey(node, clean).await?;
-    let strays: Vec<Partition> = node.rebalance().state().strays.keys().copied().collect();
+async fn hand_over_all(rebalance: &Rebalance, clean: &mut Clean) -> Result<bool, StoreError> {
+    survey(&rebalance.replica, clean).await?;
+    let strays: Vec<Partition> = rebalance.replica.strays().counts.keys().copied().collect();
     let mut complete = true;
     for partition in strays {
-        let changed = node.view().last_changed(partition);
-        if hand_over(node, partition).await? {
-            node.rebalance().state().strays.remove(&partition);
+        let changed = rebalance.cluster.view().last_changed(partition);
+        if hand_over(rebalance, partition).await? {
+            rebalance.replica.strays().counts.remove(&partition);
             clean.insert(partition, changed);
         } else {
             complete = false;
@@ -81,73 +79,73 @@ async fn hand_over_all(node: &Arc<Node>, clean: &mut Clean) -> Result<bool, Stor
 }
 
 /// Counts the rows that are not ours.
-async fn survey(node: &Local, clean: &mut Clean) -> Result<(), StoreError> {
-    let view = node.view();
+async fn survey(replica: &LocalReplica, clean: &mut Clean) -> Result<(), StoreError> {
+    let view = replica.cluster.view();
     for (number, partition) in view.partitions().all().enumerate() {
         if number % LOOK == LOOK - 1 {
             tokio::task::yield_now().await;
         }
-        if !may_have_strays(node, partition) {
+        if !may_have_strays(replica, partition) {
             clean.remove(&partition);
-            node.rebalance().state().strays.remove(&partition);
+            replica.strays().counts.remove(&partition);
             continue;
         }
         let changed = view.last_changed(partition);
         if clean.get(&partition) == Some(&changed) {
             continue;
         }
-        match count(node, partition).await? {
+        match count(replica, partition).await? {
             0 => {
                 clean.insert(partition, changed);
-                node.rebalance().state().strays.remove(&partition);
+                replica.strays().counts.remove(&partition);
             }
             strays => {
                 clean.remove(&partition);
-                node.rebalance().state().strays.insert(partition, strays);
+                replica.strays().counts.insert(partition, strays);
             }
         }
     }
-    node.rebalance().state().surveyed = Some(view.epoch());
+    replica.strays().surveyed = Some(view.epoch());
     Ok(())
 }
 
 /// Whether a partition may hold rows that are not ours: if we do not own it, or stand too far back for some bucket.
-fn may_have_strays(node: &Local, partition: Partition) -> bool {
-    match node.view().owners(partition).from_n(node.id()) {
+fn may_have_strays(replica: &LocalReplica, partition: Partition) -> bool {
+    match replica.cluster.view().owners(partition).from_n(replica.cluster.id) {
         None => true,
-        Some(from) => node.buckets().any_with_copies(1..from),
+        Some(from) => replica.buckets.any_with_copies(1..from),
     }
 }
 
 /// Whether a row is not ours to keep. What is left of a dropped bucket is nobody's, and goes by itself.
-fn is_stray(node: &Local, partition: Partition, row: &Bytes) -> bool {
+fn is_stray(replica: &LocalReplica, partition: Partition, row: &Bytes) -> bool {
     let bucket = of_row(row);
-    !node.buckets().is_dropped(bucket) && !fence::keeps(node, partition, bucket)
+    !replica.buckets.is_dropped(bucket) && !fence::keeps(replica, partition, bucket)
 }
 
 /// Rows of a partition that are not ours, by what is said of them, and such keys in doubt.
-async fn count(node: &Local, partition: Partition) -> Result<u64, StoreError> {
-    let doubted = node.doubt().keys_of(partition, &Bytes::new(), usize::MAX);
-    let mut count = doubted.iter().filter(|row| is_stray(node, partition, row)).count() as u64;
+async fn count(replica: &LocalReplica, partition: Partition) -> Result<u64, StoreError> {
+    let doubted = replica.doubt.keys_of(partition, &Bytes::new(), usize::MAX);
+    let mut count = doubted.iter().filter(|row| is_stray(replica, partition, row)).count() as u64;
     let mut after = Bytes::new();
     loop {
-        let page = names(node, partition, &after)?;
+        let page = names(replica, partition, &after)?;
         let Some((last, _)) = page.last() else { return Ok(count) };
         after = last.clone();
-        count += page.iter().filter(|(row, _)| is_stray(node, partition, row)).count() as u64;
+        count += page.iter().filter(|(row, _)| is_stray(replica, partition, row)).count() as u64;
         tokio::task::yield_now().await;
     }
 }
 
 /// The next rows of a partition, and the digests of what lies in them.
 fn names(
-    node: &Local,
+    replica: &LocalReplica,
     partition: Partition,
     after: &Bytes,
 ) -> Result<Vec<(Bytes, [u8; 16])>, StoreError> {
     let after = (!after.is_empty()).then_some(&after[..]);
     let prefix = partition.0.to_be_bytes();
-    let page = node.disk().scan_queued(Space::Digests, &prefix, after, PAGE)?;
+    let page = replica.disk.scan_queued(Space::Digests, &prefix, after, PAGE)?;
     let mut bytes = 0;
     let fits = |(row, _): &(Bytes, Bytes)| {
         bytes += row.len();
@@ -158,50 +156,50 @@ fn names(
 }
 
 /// Hands over one partition. Whether nothing is left of it here, or it has become ours.
-async fn hand_over(node: &Arc<Node>, partition: Partition) -> Result<bool, StoreError> {
-    if !may_have_strays(node, partition) {
+async fn hand_over(rebalance: &Rebalance, partition: Partition) -> Result<bool, StoreError> {
+    if !may_have_strays(&rebalance.replica, partition) {
         return Ok(true);
     }
-    forget_doubt(node, partition).await?;
+    forget_doubt(&rebalance.replica, partition).await?;
     let mut complete = true;
     let mut after = Bytes::new();
     loop {
-        node.rebalance().hold(partition, Step::Clean).await;
-        if !may_have_strays(node, partition) {
+        rebalance.hold(partition, Step::Clean).await;
+        if !may_have_strays(&rebalance.replica, partition) {
             return Ok(true);
         }
-        let began = node.clock().now();
-        let page = names(node, partition, &after)?;
+        let began = rebalance.clock.now();
+        let page = names(&rebalance.replica, partition, &after)?;
         let Some((last, _)) = page.last() else { break };
         after = last.clone();
         let mut by_copies: BTreeMap<u8, Vec<(Bytes, [u8; 16])>> = BTreeMap::new();
         for (row, digest) in page {
-            if is_stray(node, partition, &row) {
-                if strong::is_strong(node, of_row(&row)) {
-                    forget(node, partition, &row, &digest)?; // who took our place has it
+            if is_stray(&rebalance.replica, partition, &row) {
+                if is_strong(&rebalance.replica, of_row(&row)) {
+                    forget(&rebalance.replica, partition, &row, &digest)?; // who took our place has it
                     continue;
                 }
-                let copies = node.buckets().copies(of_row(&row));
+                let copies = rebalance.replica.buckets.copies(of_row(&row));
                 by_copies.entry(copies).or_default().push((row, digest));
             }
         }
         for (copies, page) in by_copies {
-            complete &= hand_over_page(node, partition, copies, page).await?;
+            complete &= hand_over_page(rebalance, partition, copies, page).await?;
         }
-        super::rest(node, node.clock().now() - began).await;
+        super::rest(rebalance, rebalance.clock.now() - began).await;
     }
-    node.disk().settled().done().await?;
+    rebalance.replica.disk.settled().done().await?;
     Ok(complete)
 }
 
 /// Keys of which a former owner is in doubt are the owners' business.
-async fn forget_doubt(node: &Local, partition: Partition) -> Result<(), StoreError> {
-    if node.doubt().keys_of(partition, &Bytes::new(), 1).is_empty() {
+async fn forget_doubt(replica: &LocalReplica, partition: Partition) -> Result<(), StoreError> {
+    if replica.doubt.keys_of(partition, &Bytes::new(), 1).is_empty() {
         return Ok(());
     }
-    for (row, damage) in node.doubt().keys() {
-        if rows::partition_of_data(&row) == Some(partition) && is_stray(node, partition, &row) {
-            node.doubt().key_compared(&row, damage).await?;
+    for (row, damage) in replica.doubt.keys() {
+        if rows::partition_of_data(&row) == Some(partition) && is_stray(replica, partition, &row) {
+            replica.doubt.key_compared(&row, damage).await?;
         }
     }
     Ok(())
@@ -209,37 +207,37 @@ async fn forget_doubt(node: &Local, partition: Partition) -> Result<(), StoreErr
 
 /// Hands over some rows, of buckets with so many copies. Whether an owner has them all.
 async fn hand_over_page(
-    node: &Arc<Node>,
+    rebalance: &Rebalance,
     partition: Partition,
     copies: u8,
     page: Vec<(Bytes, [u8; 16])>,
 ) -> Result<bool, StoreError> {
     if mutation::is_on(Mutation::DeleteEarly) {
         for (row, digest) in &page {
-            forget(node, partition, row, digest)?;
+            forget(&rebalance.replica, partition, row, digest)?;
         }
         return Ok(true);
     }
-    let Some(owner) = whom(node, partition, copies) else { return Ok(false) };
+    let Some(owner) = whom(rebalance, partition, copies) else { return Ok(false) };
     let rows = page.iter().map(|(row, digest)| (&row[..], *digest));
     let asked = Request::Covered(Covered::of(partition.0, rows));
-    let envelope = node.envelope(node.clock().now() + CALL_LIMIT, 0);
-    let Some(Reply::Covering(held)) = ask(node, owner, envelope, asked).await else {
+    let envelope = rebalance.cluster.envelope(rebalance.clock.now() + CALL_LIMIT, 0);
+    let Some(Reply::Covering(held)) = ask(&rebalance.cluster, owner, envelope, asked).await else {
         return Ok(false);
     };
     if held.which.len() != page.len() {
         return Ok(false);
     }
     let mut missing = Vec::new();
-    node.backups().removal().await;
+    rebalance.backups.removal().await;
     for ((row, digest), held) in page.into_iter().zip(held.which) {
         match held {
-            1 => forget(node, partition, &row, &digest)?,
+            1 => forget(&rebalance.replica, partition, &row, &digest)?,
             _ => missing.push((row, digest)),
         }
     }
     let sent: Vec<Result<bool, StoreError>> = stream::iter(missing)
-        .map(|(row, digest)| send(node, partition, owner, row, digest))
+        .map(|(row, digest)| send(rebalance, partition, owner, row, digest))
         .buffered(SENT_AT_ONCE)
         .collect()
         .await;
@@ -248,26 +246,27 @@ async fn hand_over_page(
 
 /// Sends a row that the owner does not hold like this, and forgets it when the owner has it fsynced. Whether it has.
 async fn send(
-    node: &Arc<Node>,
+    rebalance: &Rebalance,
     partition: Partition,
     owner: NodeId,
     row: Bytes,
     digest: [u8; 16],
 ) -> Result<bool, StoreError> {
-    let Some(record) = Own::of(&row, node.disk().get(Space::Data, &row)?).record() else {
-        forget(node, partition, &row, &digest)?; // nothing in it can be brought to anybody
+    let Some(record) = Own::of(&row, rebalance.replica.disk.get(Space::Data, &row)?).record()
+    else {
+        forget(&rebalance.replica, partition, &row, &digest)?; // nothing in it can be brought to anybody
         return Ok(true);
     };
     let Some((bucket, key)) = rows::bucket_and_key(&row) else { return Ok(false) };
     let replicate = Replicate::durably(key, record.bytes);
-    let deadline = node.clock().now() + CALL_LIMIT;
-    let envelope = node.envelope_for(deadline, 0, bucket);
-    let answer = ask(node, owner, envelope, Request::Replicate(replicate)).await;
+    let deadline = rebalance.clock.now() + CALL_LIMIT;
+    let envelope = rebalance.cluster.envelope_for(deadline, 0, bucket);
+    let answer = ask(&rebalance.cluster, owner, envelope, Request::Replicate(replicate)).await;
     let is_kept = matches!(answer, Some(Reply::Replicated(done)) if done.durable);
-    node.backups().removal().await;
+    rebalance.backups.removal().await;
     // an acknowledgement of somebody who is no owner by now is worth nothing
-    if is_kept && fence::keeps_as(node, owner, partition, bucket) {
-        forget(node, partition, &row, &digest)?;
+    if is_kept && fence::keeps_as(&rebalance.replica, owner, partition, bucket) {
+        forget(&rebalance.replica, partition, &row, &digest)?;
         return Ok(true);
     }
     Ok(false)
@@ -275,46 +274,50 @@ async fn send(
 
 /// Forgets a row that is with an owner, if it is still what was handed over, and not ours to keep.
 fn forget(
-    node: &Local,
+    replica: &LocalReplica,
     partition: Partition,
     row: &Bytes,
     digest: &[u8; 16],
 ) -> Result<(), StoreError> {
-    let said = node.repair().trees.summary(row)?;
-    if !is_stray(node, partition, row) || said.is_none_or(|said| said.digest.0 != *digest) {
+    let said = replica.trees.summary(row)?;
+    if !is_stray(replica, partition, row) || said.is_none_or(|said| said.digest.0 != *digest) {
         return Ok(()); // whatever it is by now goes its own way
     }
     let gone = |space| Write { space, row: row.clone(), value: None };
     let writes = vec![gone(Space::Data), gone(Space::Digests), gone(Space::Quarantine)];
-    drop(node.disk().write(writes, Ack::Written));
-    if let Some(strays) = node.rebalance().state().strays.get_mut(&partition) {
+    drop(replica.disk.write(writes, Ack::Written));
+    if let Some(strays) = replica.strays().counts.get_mut(&partition) {
         *strays = strays.saturating_sub(1).max(1); // 0 when all has been gone through
     }
     Ok(())
 }
 
 /// The owner that is asked: who took our seat if that is known, else the next best.
-fn whom(node: &Local, partition: Partition, copies: u8) -> Option<NodeId> {
-    let view = node.view();
-    let successor = node.rebalance().state().successors.get(&partition).copied();
+fn whom(rebalance: &Rebalance, partition: Partition, copies: u8) -> Option<NodeId> {
+    let view = rebalance.cluster.view();
+    let successor = rebalance.state().successors.get(&partition).copied();
     let owners = view.owners(partition).first(copies).all();
-    let mut up: Vec<NodeId> =
-        owners.into_iter().filter(|owner| !node.failure_detector().is_down(*owner)).collect();
-    up.sort_by_key(|owner| (Some(*owner) != successor, node.failure_detector().rank(*owner)));
+    let mut up: Vec<NodeId> = owners
+        .into_iter()
+        .filter(|owner| !rebalance.cluster.failure_detector.is_down(*owner))
+        .collect();
+    up.sort_by_key(|owner| {
+        (Some(*owner) != successor, rebalance.cluster.failure_detector.rank(*owner))
+    });
     up.first().copied()
 }
 
 async fn ask(
-    node: &Arc<Node>,
+    cluster: &Cluster,
     owner: NodeId,
     envelope: atoll_wire::Envelope,
     request: Request,
 ) -> Option<Reply> {
-    let call = node.transport().call(owner, Lane::Bulk, envelope, request);
+    let call = cluster.transport.call(owner, Lane::Bulk, envelope, request);
     let result = tokio::time::timeout(CALL_LIMIT, call).await.ok()?;
-    node.failure_detector().learn(owner, &result);
+    cluster.failure_detector.learn(owner, &result);
     let (epoch, reply) = result.ok()?;
-    node.heard_epoch(owner, epoch);
+    cluster.heard_epoch(owner, epoch);
     if let Reply::Failed(failure) = &reply {
         tracing::debug!(%owner, %failure, "a row could not be handed over");
     }

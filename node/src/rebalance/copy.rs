@@ -20,20 +20,22 @@ use futures_util::{
 };
 
 use super::{
+    Rebalance,
     differ::{Tokens, differing},
     job::Job,
     join::{Refused, join},
 };
 use crate::{
+    cluster::Cluster,
     collection::catch_up::{self, Compare},
-    node::{Local, Node},
-    replica::buckets::{gossip, of_row},
-    storage::rows,
-    strong::moves,
-    testing::{
-        faulty_store::Step,
-        mutation::{self, Mutation},
+    mutation::{self, Mutation},
+    replica::{
+        LocalReplica,
+        buckets::{gossip, of_row},
+        strong::moves,
     },
+    storage::rows,
+    testing::faulty_store::Step,
 };
 
 /// Parts of one partition that are copied at the same time.
@@ -93,18 +95,18 @@ impl Part {
 }
 
 /// Copies whatever the node has to copy, as the views come. For ever.
-pub(crate) async fn watch(node: Arc<Node>) {
+pub(crate) async fn watch(rebalance: Arc<Rebalance>) {
     let mut copies: BTreeMap<Partition, (Job, AbortHandle)> = BTreeMap::new();
     let mut running: FuturesUnordered<Boxed<()>> = FuturesUnordered::new();
     loop {
-        let changed = node.catch_up().changed.notified();
+        let changed = rebalance.cluster.catch_up.changed.notified();
         tokio::pin!(changed);
         changed.as_mut().enable(); // before looking, or a change in between would be missed
-        let view = node.view();
-        node.rebalance().follow(&view, node.id());
-        let strong = moves::copies(&node);
+        let view = rebalance.cluster.view();
+        rebalance.follow(&view, rebalance.cluster.id);
+        let strong = moves::copies(&rebalance.replica);
         let jobs = view.moves().keys().filter_map(|partition| {
-            Some((*partition, Job::of(&view, node.id(), *partition, &strong)?))
+            Some((*partition, Job::of(&view, rebalance.cluster.id, *partition, &strong)?))
         });
         let mut wanted: BTreeMap<Partition, Job> = jobs.collect();
         copies.retain(|partition, (job, handle)| {
@@ -116,7 +118,7 @@ pub(crate) async fn watch(node: Arc<Node>) {
             goes_on
         });
         for (partition, job) in wanted {
-            let (work, handle) = abortable(copy(node.clone(), job.clone()));
+            let (work, handle) = abortable(copy(rebalance.clone(), job.clone()));
             running.push(Box::pin(async move {
                 let _ = work.await;
             }));
@@ -130,25 +132,25 @@ pub(crate) async fn watch(node: Arc<Node>) {
 }
 
 /// One copy, from the first question to the fsync of the last row.
-async fn copy(node: Arc<Node>, job: Job) {
+async fn copy(rebalance: Arc<Rebalance>, job: Job) {
     let Job { partition, session, .. } = job;
-    if node.rebalance().has_copied(partition, session) {
+    if rebalance.has_copied(partition, session) {
         return;
     }
-    node.rebalance().hold(partition, Step::Copy).await;
-    let damaged_before = damaged_here(&node, partition);
+    rebalance.hold(partition, Step::Copy).await;
+    let damaged_before = damaged_here(&rebalance.replica, partition);
     let mut all: Vec<(NodeId, Open)> =
         job.sources.iter().map(|source| (*source, Open::default())).collect();
     let mut known = damaged_before;
     loop {
         for (source, open) in &mut all {
-            if !copy_all_of(&node, &job, *source, open).await {
+            if !copy_all_of(&rebalance, &job, *source, open).await {
                 return;
             }
         }
         // what was copied and then found damaged here has to come again
         let new: BTreeSet<(Bytes, u64)> =
-            damaged_here(&node, partition).difference(&known).cloned().collect();
+            damaged_here(&rebalance.replica, partition).difference(&known).cloned().collect();
         if new.is_empty() {
             break;
         }
@@ -159,40 +161,40 @@ async fn copy(node: Arc<Node>, job: Job) {
         }
         known.extend(new);
     }
-    if node.disk().settled().done().await.is_err() {
+    if rebalance.replica.disk.settled().done().await.is_err() {
         return; // the storage has failed, the node stops
     }
-    node.rebalance().hold(partition, Step::Done).await;
-    if job.is_wanted(&node) {
+    rebalance.hold(partition, Step::Done).await;
+    if job.is_wanted(&rebalance.replica) {
         tracing::info!(%partition, %session, "copied");
-        node.rebalance().copied(partition, session);
+        rebalance.copied(partition, session);
     }
 }
 
 /// The damaged records of a partition on this node, and which damage it was.
-fn damaged_here(node: &Local, partition: Partition) -> BTreeSet<(Bytes, u64)> {
-    if node.doubt().key_count() == 0 {
+fn damaged_here(replica: &LocalReplica, partition: Partition) -> BTreeSet<(Bytes, u64)> {
+    if replica.doubt.key_count() == 0 {
         return BTreeSet::new();
     }
     let is_of = |row: &Bytes| rows::partition_of_data(row) == Some(partition);
-    node.doubt().keys().into_iter().filter(|(row, _)| is_of(row)).collect()
+    replica.doubt.keys().into_iter().filter(|(row, _)| is_of(row)).collect()
 }
 
 /// Copies what is open from one source, however long that takes. False if it is not wanted any more.
-async fn copy_all_of(node: &Arc<Node>, job: &Job, source: NodeId, open: &mut Open) -> bool {
+async fn copy_all_of(rebalance: &Rebalance, job: &Job, source: NodeId, open: &mut Open) -> bool {
     let mut pause = PAUSE;
     loop {
-        let came_up = node.failure_detector().came_up.notified();
+        let came_up = rebalance.cluster.failure_detector.came_up.notified();
         let outcome = {
-            let _place = node.rebalance().places.acquire().await.expect("it is never closed");
-            copy_from(node, job, source, open).await
+            let _place = rebalance.places.acquire().await.expect("it is never closed");
+            copy_from(rebalance, job, source, open).await
         };
         let waits_for = match outcome {
             Ok(()) => None,
             Err(Stop::Over) => return false,
             Err(Stop::Later(whom)) => Some(whom),
         };
-        node.rebalance().book(job.partition, job.session, |book| book.waits_for = waits_for);
+        rebalance.book(job.partition, job.session, |book| book.waits_for = waits_for);
         if waits_for.is_none() {
             return true;
         }
@@ -206,25 +208,25 @@ async fn copy_all_of(node: &Arc<Node>, job: &Job, source: NodeId, open: &mut Ope
 
 /// Copies what is open from one source, as far as that is possible now.
 async fn copy_from(
-    node: &Arc<Node>,
+    rebalance: &Rebalance,
     job: &Job,
     source: NodeId,
     open: &mut Open,
 ) -> Result<(), Stop> {
-    if node.failure_detector().is_down(source) {
+    if rebalance.cluster.failure_detector.is_down(source) {
         return Err(Stop::Later(source));
     }
     if open.parts.is_none() {
-        open.damaged = damaged_there(node, job, source).await?;
+        open.damaged = damaged_there(&rebalance.replica, job, source).await?;
         let parts: Vec<Part> =
-            differing(node, job, source).await?.into_iter().map(Part::of).collect();
+            differing(&rebalance.replica, job, source).await?.into_iter().map(Part::of).collect();
         let tokens: u128 = parts.iter().map(Part::left).sum();
-        node.rebalance().book(job.partition, job.session, |book| book.tokens.0 += tokens);
+        rebalance.book(job.partition, job.session, |book| book.tokens.0 += tokens);
         open.parts = Some(parts);
     }
     let parts = open.parts.take().expect("they were looked for");
     let copied: Vec<(Part, Result<(), Stop>)> = stream::iter(parts)
-        .map(|part| copy_part(node, job, source, part))
+        .map(|part| copy_part(rebalance, job, source, part))
         .buffer_unordered(PARTS_AT_ONCE)
         .collect()
         .await;
@@ -234,7 +236,7 @@ async fn copy_from(
     open.parts = Some(parts);
     outcomes.into_iter().collect::<Result<(), Stop>>()?;
     if open.damaged.is_empty() {
-        return take_floors(node, job, source).await;
+        return take_floors(rebalance, job, source).await;
     }
     // once more, later: by then they may be mended
     let damaged = std::mem::take(&mut open.damaged);
@@ -243,12 +245,14 @@ async fn copy_from(
 }
 
 /// Takes the source's floors, which stand for the tombstones that it has collected.
-async fn take_floors(node: &Arc<Node>, job: &Job, source: NodeId) -> Result<(), Stop> {
+async fn take_floors(rebalance: &Rebalance, job: &Job, source: NodeId) -> Result<(), Stop> {
     if mutation::is_on(Mutation::CopyWithoutFloor) {
         return Ok(());
     }
     let partition = BTreeSet::from([job.partition]);
-    match catch_up::with(node, source, &partition, Compare::IfBehind).await == partition {
+    match catch_up::with(&rebalance.collection, source, &partition, Compare::IfBehind).await
+        == partition
+    {
         true => Ok(()),
         false => Err(Stop::Later(source)),
     }
@@ -256,11 +260,15 @@ async fn take_floors(node: &Arc<Node>, job: &Job, source: NodeId) -> Result<(), 
 
 /// The tokens of the rows of which the source knows that they were damaged. They may not be in its tree. That it answers
 /// at all says that its view has this move.
-async fn damaged_there(node: &Arc<Node>, job: &Job, source: NodeId) -> Result<BTreeSet<u64>, Stop> {
+async fn damaged_there(
+    replica: &LocalReplica,
+    job: &Job,
+    source: NodeId,
+) -> Result<BTreeSet<u64>, Stop> {
     let mut damaged = BTreeSet::new();
     let mut after = Bytes::new();
     loop {
-        let (rows, more) = page(node, job, source, (u64::MAX, 0), &after).await?;
+        let (rows, more) = page(replica, job, source, (u64::MAX, 0), &after).await?;
         damaged.extend(rows.iter().filter_map(|one| Some(rows::token_of_data(&one.row)?.0)));
         match rows.last() {
             Some(last) if more => after = last.row.clone(),
@@ -271,13 +279,13 @@ async fn damaged_there(node: &Arc<Node>, job: &Job, source: NodeId) -> Result<BT
 
 /// Copies one part, from where it was left.
 async fn copy_part(
-    node: &Arc<Node>,
+    rebalance: &Rebalance,
     job: &Job,
     source: NodeId,
     mut part: Part,
 ) -> (Part, Result<(), Stop>) {
     while !part.ended {
-        if let Err(stop) = copy_page(node, job, source, &mut part).await {
+        if let Err(stop) = copy_page(rebalance, job, source, &mut part).await {
             return (part, Err(stop));
         }
     }
@@ -286,15 +294,15 @@ async fn copy_part(
 
 /// Copies the next page of a part.
 async fn copy_page(
-    node: &Arc<Node>,
+    rebalance: &Rebalance,
     job: &Job,
     source: NodeId,
     part: &mut Part,
 ) -> Result<(), Stop> {
-    let _turn = node.rebalance().page(node).await;
-    node.rebalance().hold(job.partition, Step::Page).await;
-    let (page, more) = page(node, job, source, part.tokens, &part.after).await?;
-    join_page(node, job, source, &page).await?;
+    let _turn = rebalance.page().await;
+    rebalance.hold(job.partition, Step::Page).await;
+    let (page, more) = page(&rebalance.replica, job, source, part.tokens, &part.after).await?;
+    join_page(rebalance, job, source, &page).await?;
     let hurt = page.iter().filter(|one| one.in_doubt || one.state.is_none());
     part.damaged.extend(hurt.filter_map(|one| Some(rows::token_of_data(&one.row)?.0)));
     let left = part.left();
@@ -304,7 +312,7 @@ async fn copy_page(
     }
     let copied = left.saturating_sub(part.left());
     let bytes: usize = page.iter().map(bytes_of).sum();
-    node.rebalance().book(job.partition, job.session, |book| {
+    rebalance.book(job.partition, job.session, |book| {
         book.keys += page.len() as u64;
         book.bytes += bytes as u64;
         book.tokens.1 += copied;
@@ -318,18 +326,18 @@ fn bytes_of(row: &DumpedRow) -> usize {
 
 /// Joins a page, slice by slice, and waits until the store has it: so the disk sets the pace.
 async fn join_page(
-    node: &Arc<Node>,
+    rebalance: &Rebalance,
     job: &Job,
     source: NodeId,
     page: &[DumpedRow],
 ) -> Result<(), Stop> {
-    if page.iter().any(|one| node.buckets().is_unheard_of(of_row(&one.row))) {
-        gossip::pull(node, source, node.clock().now() + CALL_LIMIT).await;
+    if page.iter().any(|one| rebalance.replica.buckets.is_unheard_of(of_row(&one.row))) {
+        gossip::pull(&rebalance.replica, source, rebalance.clock.now() + CALL_LIMIT).await;
     }
     let mut ticket = None;
     let mut rest = page;
     while !rest.is_empty() {
-        while node.disk().is_full() {
+        while rebalance.replica.disk.is_full() {
             tokio::time::sleep(DISK_PAUSE).await;
         }
         let mut bytes = 0;
@@ -339,37 +347,37 @@ async fn join_page(
         };
         let (slice, later) = rest.split_at(rest.iter().take_while(fits).count().max(1));
         rest = later;
-        let began = node.clock().now();
-        ticket = Some(join(node, job, slice).map_err(|refused| match refused {
+        let began = rebalance.clock.now();
+        ticket = Some(join(&rebalance.replica, job, slice).map_err(|refused| match refused {
             Refused::Over => Stop::Over,
-            Refused::NotNow => Stop::Later(node.id()),
+            Refused::NotNow => Stop::Later(rebalance.cluster.id),
             Refused::Nonsense => {
                 tracing::warn!(%source, partition = %job.partition, "sent rows that make no sense");
                 Stop::Later(source)
             }
         })?);
-        super::rest(node, node.clock().now() - began).await;
+        super::rest(rebalance, rebalance.clock.now() - began).await;
     }
     match ticket {
-        Some(ticket) => ticket.done().await.map_err(|_| Stop::Later(node.id())),
+        Some(ticket) => ticket.done().await.map_err(|_| Stop::Later(rebalance.cluster.id)),
         None => Ok(()),
     }
 }
 
 /// A page of rows, and whether there may be more.
 async fn page(
-    node: &Arc<Node>,
+    replica: &LocalReplica,
     job: &Job,
     source: NodeId,
     tokens: Tokens,
     after: &Bytes,
 ) -> Result<(Vec<DumpedRow>, bool), Stop> {
-    if !job.is_wanted(node) {
+    if !job.is_wanted(replica) {
         return Err(Stop::Over);
     }
     let (partition, session) = (job.partition.0, job.session.0);
     let asked = Copy { partition, session, tokens, after: after.clone() };
-    let Reply::Copied(page) = ask(node, source, Request::Copy(asked)).await? else {
+    let Reply::Copied(page) = ask(&replica.cluster, source, Request::Copy(asked)).await? else {
         return Err(Stop::Later(source));
     };
     let rows = page.read().ok_or(Stop::Later(source))?;
@@ -381,16 +389,20 @@ async fn page(
 }
 
 /// Asks a source something.
-pub(super) async fn ask(node: &Node, source: NodeId, request: Request) -> Result<Reply, Stop> {
-    let envelope = node.envelope(node.clock().now() + CALL_LIMIT, 0);
-    let call = node.transport().call(source, Lane::Bulk, envelope, request);
+pub(super) async fn ask(
+    cluster: &Cluster,
+    source: NodeId,
+    request: Request,
+) -> Result<Reply, Stop> {
+    let envelope = cluster.envelope(cluster.clock.now() + CALL_LIMIT, 0);
+    let call = cluster.transport.call(source, Lane::Bulk, envelope, request);
     let Ok(result) = tokio::time::timeout(CALL_LIMIT, call).await else {
         return Err(Stop::Later(source));
     };
-    node.failure_detector().learn(source, &result);
+    cluster.failure_detector.learn(source, &result);
     match result {
         Ok((epoch, reply)) => {
-            node.heard_epoch(source, epoch);
+            cluster.heard_epoch(source, epoch);
             if let Reply::Failed(failure) = &reply {
                 tracing::debug!(%source, %failure, "a copy has to wait");
             }

@@ -12,10 +12,9 @@ use super::{
     job::Job,
 };
 use crate::{
-    node::Node,
-    repair::trees::TreeName,
+    mutation::{self, Mutation},
+    replica::{LocalReplica, trees::TreeName},
     storage::StoreError,
-    testing::mutation::{self, Mutation},
 };
 
 /// Places in one question.
@@ -31,15 +30,19 @@ const PARTS: u32 = 4;
 pub(super) type Tokens = (u64, u64);
 
 /// The parts that differ, in order.
-pub(super) async fn differing(node: &Node, job: &Job, source: NodeId) -> Result<Vec<Tokens>, Stop> {
+pub(super) async fn differing(
+    replica: &LocalReplica,
+    job: &Job,
+    source: NodeId,
+) -> Result<Vec<Tokens>, Stop> {
     let partition = job.partition;
-    let bits = node.view().partitions().count().ilog2();
-    let start = node.view().partitions().start(partition).0;
+    let bits = replica.cluster.view().partitions().count().ilog2();
+    let start = replica.cluster.view().partitions().start(partition).0;
     let tokens = |place: Place| {
         let tokens = place.tokens(bits, start);
         (*tokens.start(), *tokens.end())
     };
-    let trees = &node.repair().trees;
+    let trees = &replica.trees;
     if trees.keys(partition) == 0 || mutation::is_on(Mutation::SkipBarrier) {
         let quarter = |part: u32| {
             let child = |index: u32| tokens(Place::ROOT.child(index));
@@ -50,15 +53,19 @@ pub(super) async fn differing(node: &Node, job: &Job, source: NodeId) -> Result<
     }
     let mut parts: Vec<Tokens> = Vec::new();
     for name in trees.shared_of(source, partition) {
-        parts.extend(differing_in(node, name, source).await?.into_iter().map(tokens));
+        parts.extend(differing_in(replica, name, source).await?.into_iter().map(tokens));
     }
     Ok(together(parts))
 }
 
 /// The places of one tree that differ, each as far down as it has to be known.
-async fn differing_in(node: &Node, name: TreeName, source: NodeId) -> Result<Vec<Place>, Stop> {
-    let trees = &node.repair().trees;
-    let failed = |_: StoreError| Stop::Later(node.id());
+async fn differing_in(
+    replica: &LocalReplica,
+    name: TreeName,
+    source: NodeId,
+) -> Result<Vec<Place>, Stop> {
+    let trees = &replica.trees;
+    let failed = |_: StoreError| Stop::Later(replica.cluster.id);
     let depth = trees.depth(name).max(1);
     let mut found: Vec<Place> = Vec::new();
     let mut paths = vec![0u32];
@@ -75,7 +82,9 @@ async fn differing_in(node: &Node, name: TreeName, source: NodeId) -> Result<Vec
             Places::of(Width::Full, ours.iter().copied()).encode_into(&mut hashes);
             let TreeName { partition, n } = name;
             let asked = Compare { partition: partition.0, n, level, hashes: hashes.into() };
-            let Reply::Differing(answer) = ask(node, source, Request::Compare(asked)).await? else {
+            let Reply::Differing(answer) =
+                ask(&replica.cluster, source, Request::Compare(asked)).await?
+            else {
                 return Err(Stop::Later(source));
             };
             let answer = Differing::decode(&answer.which, chunk.len(), false);

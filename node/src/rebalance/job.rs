@@ -3,9 +3,8 @@
 use atoll_ring::{Epoch, MemberState, NodeId, Owners, Partition, View, copies};
 
 use crate::{
-    node::Local,
-    strong::moves,
-    testing::mutation::{self, Mutation},
+    mutation::{self, Mutation},
+    replica::{LocalReplica, strong::moves},
 };
 
 /// A copy that a node has to make.
@@ -49,10 +48,10 @@ impl Job {
     }
 
     /// Whether the node's present view wants this very copy.
-    pub(super) fn is_wanted(&self, node: &Local) -> bool {
-        let view = node.view();
+    pub(super) fn is_wanted(&self, replica: &LocalReplica) -> bool {
+        let view = replica.cluster.view();
         view.last_changed(self.partition) == self.session
-            && Job::of(&view, node.id(), self.partition, &moves::copies(node)).as_ref()
+            && Job::of(&view, replica.cluster.id, self.partition, &moves::copies(replica)).as_ref()
                 == Some(self)
     }
 }

@@ -19,9 +19,9 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use crate::{
+    cluster::Cluster,
     membership::NotProposed,
-    node::{Local, Node},
-    rebalance::{self, job},
+    rebalance::{self, Rebalance, job},
 };
 
 /// Pause between two rounds while something moves, the same while clients are served, and while nothing moves. A round makes
@@ -77,41 +77,41 @@ impl Exchange {
 }
 
 /// Cares for the ring while this node leads. For ever.
-pub(crate) async fn watch(node: Arc<Node>) {
+pub(crate) async fn watch(rebalance: Arc<Rebalance>) {
     let mut away: BTreeMap<NodeId, Instant> = BTreeMap::new();
     let mut exchange = Exchange::default();
     loop {
-        let view = node.view();
+        let view = rebalance.cluster.view();
         let moves = !view.moves().is_empty() || !view.wanted().is_empty();
-        let pause = match (moves, rebalance::is_busy(&node)) {
+        let pause = match (moves, rebalance::is_busy(&rebalance)) {
             (true, true) => ROUND_BUSY,
             (true, false) => ROUND,
             (false, _) => IDLE,
         };
         tokio::time::sleep(pause).await;
-        note_absence(&node, &mut away);
-        if !node.log().standing().leads {
+        note_absence(&rebalance.cluster, &mut away);
+        if !rebalance.log.standing().leads {
             continue;
         }
         for step in [finish, begin, retire] {
-            match step(node.clone()).await {
+            match step(rebalance.clone()).await {
                 Ok(()) | Err(NotProposed::Rejected(_)) => {} // somebody was faster; the next round sees it
                 Err(why) => tracing::debug!(%why, "the ring could not be changed"),
             }
         }
-        let now = node.clock().now();
+        let now = rebalance.clock.now();
         let is_fit = |member| away.get(&member).is_none_or(|since| now < *since + VOTER_AWAY);
-        let wanted = voters(&node.view(), is_fit);
-        if wanted == node.view().voters() {
+        let wanted = voters(&rebalance.cluster.view(), is_fit);
+        if wanted == rebalance.cluster.view().voters() {
             exchange = Exchange::default();
-            node.rebalance().voters_wait(String::new());
+            rebalance.voters_wait(String::new());
         } else if exchange.may_try(&wanted, now)
-            && let Err(why) = node.log().set_voters(wanted.clone()).await
+            && let Err(why) = rebalance.log.set_voters(wanted.clone()).await
         {
-            let pause = exchange.failed(node.clock().now());
+            let pause = exchange.failed(rebalance.clock.now());
             tracing::info!(%why, ?pause, "the voters could not be changed; tried again after a pause");
             let names = wanted.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
-            node.rebalance().voters_wait(format!(
+            rebalance.voters_wait(format!(
                 "{names} shall vote and cannot be made to: {why}; tried every {} s",
                 pause.as_secs()
             ));
@@ -120,48 +120,50 @@ pub(crate) async fn watch(node: Arc<Node>) {
 }
 
 /// Since when members have been out of reach.
-fn note_absence(node: &Local, away: &mut BTreeMap<NodeId, Instant>) {
-    let now = node.clock().now();
-    let view = node.view();
+fn note_absence(cluster: &Cluster, away: &mut BTreeMap<NodeId, Instant>) {
+    let now = cluster.clock.now();
+    let view = cluster.view();
     away.retain(|member, _| view.member(*member).is_some());
     for member in view.members().iter().map(|member| member.id) {
-        match is_up(node, member) {
+        match is_up(cluster, member) {
             true => drop(away.remove(&member)),
             false => drop(away.entry(member).or_insert(now)),
         }
     }
 }
 
-fn is_up(node: &Local, member: NodeId) -> bool {
-    member == node.id() || node.failure_detector().is_up(member)
+fn is_up(cluster: &Cluster, member: NodeId) -> bool {
+    member == cluster.id || cluster.failure_detector.is_up(member)
 }
 
-async fn propose(node: &Arc<Node>, command: Command) -> Result<(), NotProposed> {
-    node.log().propose(command).await?;
-    node.failure_detector().tell_all(); // once; whoever does not hear it now hears it with the next message
+async fn propose(rebalance: &Rebalance, command: Command) -> Result<(), NotProposed> {
+    rebalance.log.propose(command).await?;
+    rebalance.cluster.failure_detector.tell_all(); // once; whoever does not hear it now hears it with the next message
     Ok(())
 }
 
 type Step = std::pin::Pin<Box<dyn Future<Output = Result<(), NotProposed>> + Send>>;
 
 /// Begins what may begin.
-fn begin(node: Arc<Node>) -> Step {
+fn begin(rebalance: Arc<Rebalance>) -> Step {
     Box::pin(async move {
-        let (partitions, skipped) = next_moves(&node.view(), LIMITS, |member| is_up(&node, member));
+        let (partitions, skipped) = next_moves(&rebalance.cluster.view(), LIMITS, |member| {
+            is_up(&rebalance.cluster, member)
+        });
         if let Some((partition, missing)) = skipped.first() {
             tracing::debug!(%partition, %missing, count = skipped.len(), "waits for a node");
         }
         for partitions in partitions.chunks(PER_COMMAND) {
-            propose(&node, Command::Begin { partitions: partitions.to_vec() }).await?;
+            propose(&rebalance, Command::Begin { partitions: partitions.to_vec() }).await?;
         }
         Ok(())
     })
 }
 
 /// Finishes what every joining owner says it has copied.
-fn finish(node: Arc<Node>) -> Step {
+fn finish(rebalance: Arc<Rebalance>) -> Step {
     Box::pin(async move {
-        let view = node.view();
+        let view = rebalance.cluster.view();
         if view.moves().is_empty() {
             return Ok(());
         }
@@ -173,7 +175,7 @@ fn finish(node: Arc<Node>) -> Step {
         }
         let mut asked: Vec<NodeId> = waiting.keys().map(|(joins, _)| *joins).collect();
         asked.dedup();
-        let reports = join_all(asked.iter().map(|joins| ask(&node, *joins))).await;
+        let reports = join_all(asked.iter().map(|joins| ask(&rebalance, *joins))).await;
         for (joins, report) in asked.into_iter().zip(reports) {
             for one in report.as_ref().and_then(MovesReport::read).unwrap_or_default() {
                 let place = (joins, Partition(one.partition));
@@ -190,16 +192,16 @@ fn finish(node: Arc<Node>) -> Step {
             .map(|partition| (*partition, view.last_changed(*partition)))
             .collect();
         for done in done.chunks(PER_COMMAND) {
-            propose(&node, Command::Finish { partitions: done.to_vec() }).await?;
+            propose(&rebalance, Command::Finish { partitions: done.to_vec() }).await?;
         }
         Ok(())
     })
 }
 
 /// Lets go of members that own nothing any more. One that leaves in order first hands over everything it keeps for others.
-fn retire(node: Arc<Node>) -> Step {
+fn retire(rebalance: Arc<Rebalance>) -> Step {
     Box::pin(async move {
-        let view = node.view();
+        let view = rebalance.cluster.view();
         for member in view.members() {
             let is_dead = match member.state {
                 MemberState::Active | MemberState::Joining => continue,
@@ -212,11 +214,11 @@ fn retire(node: Arc<Node>) -> Step {
                 continue; // who votes is exchanged first, by the choice of the voters
             }
             let is_empty = is_dead
-                || ask(&node, member.id)
+                || ask(&rebalance, member.id)
                     .await
                     .is_some_and(|report| report.strays == 0 && report.hints == 0);
             if is_empty {
-                propose(&node, Command::Retire { node: member.id }).await?;
+                propose(&rebalance, Command::Retire { node: member.id }).await?;
             }
         }
         Ok(())
@@ -225,17 +227,21 @@ fn retire(node: Arc<Node>) -> Step {
 
 /// How a member's moves go, as it sees them: in a view at least as new as ours was when it was asked. Who answers with an
 /// older one does not know yet that it leaves, and may take what it is let go for not having.
-async fn ask(node: &Arc<Node>, member: NodeId) -> Option<MovesReport> {
-    if member == node.id() {
-        return Some(rebalance::report(node));
+async fn ask(rebalance: &Rebalance, member: NodeId) -> Option<MovesReport> {
+    if member == rebalance.cluster.id {
+        return Some(rebalance::report(rebalance));
     }
-    let newest = node.view().epoch();
-    let envelope = node.envelope(node.clock().now() + ANSWER_LIMIT, 0);
-    let call =
-        node.transport().call(member, Lane::Control, envelope, Request::Moves(MovesQuery {}));
+    let newest = rebalance.cluster.view().epoch();
+    let envelope = rebalance.cluster.envelope(rebalance.clock.now() + ANSWER_LIMIT, 0);
+    let call = rebalance.cluster.transport.call(
+        member,
+        Lane::Control,
+        envelope,
+        Request::Moves(MovesQuery {}),
+    );
     match tokio::time::timeout(ANSWER_LIMIT, call).await {
         Ok(Ok((epoch, reply))) => {
-            node.heard_epoch(member, epoch);
+            rebalance.cluster.heard_epoch(member, epoch);
             let Reply::Moves(report) = reply else { return None };
             (epoch >= newest).then_some(report)
         }

@@ -13,13 +13,17 @@ use atoll_wire::{
 };
 use bytes::Bytes;
 
-use super::job::Job;
+use super::{Rebalance, job::Job};
 use crate::{
-    node::{Local, Node, failed},
-    replica::{self, Own, buckets::of_row, fence},
+    mutation::{self, Mutation},
+    replica::{
+        self, LocalReplica, Own,
+        buckets::of_row,
+        fence,
+        strong::{is_strong, moves},
+    },
+    request::failed,
     storage::{Space, StoreError, rows},
-    strong::{self, moves},
-    testing::mutation::{self, Mutation},
 };
 
 /// Bytes of a page, unless a single row has more; while clients are served, fewer, because a page is made in one go.
@@ -31,43 +35,43 @@ const STEP: usize = 16;
 const STEP_MAX: usize = 128;
 
 /// Answers a joining owner that asks for a page of rows.
-pub(crate) fn send_page(node: &Arc<Node>, caller: Caller, asked: &Copy) -> Answer {
+pub(crate) fn send_page(rebalance: &Arc<Rebalance>, caller: Caller, asked: &Copy) -> Answer {
     let Some(peer) = caller.node else {
         let detail = "only a node copies, and it says who it is";
         return Answer::Now(failed(Failure::refused(ErrorCode::NotPermitted, detail)));
     };
-    if let Err(failure) = may_send(node, peer, asked) {
+    if let Err(failure) = may_send(&rebalance.replica, peer, asked) {
         return Answer::Now(failed(failure));
     }
-    let (node, asked) = (node.clone(), asked.clone());
+    let (rebalance, asked) = (rebalance.clone(), asked.clone());
     Answer::Later(Box::pin(async move {
-        let _turn = node.rebalance().sends(&node).await;
-        if let Err(failure) = may_send(&node, peer, &asked) {
+        let _turn = rebalance.sends().await;
+        if let Err(failure) = may_send(&rebalance.replica, peer, &asked) {
             return failed(failure); // while we waited
         }
-        let began = node.clock().now();
-        let page = match gather(&node, peer, &asked) {
+        let began = rebalance.clock.now();
+        let page = match gather(&rebalance, peer, &asked) {
             Ok(page) => page,
             Err(error) => return failed(replica::stopping(&error)),
         };
-        if let Err(failure) = may_send(&node, peer, &asked) {
+        if let Err(failure) = may_send(&rebalance.replica, peer, &asked) {
             return failed(failure); // so much was damaged that the whole partition is in doubt
         }
         let session = atoll_ring::Epoch(asked.session);
-        node.rebalance().book(Partition(asked.partition), session, |book| {
+        rebalance.book(Partition(asked.partition), session, |book| {
             if !book.joins {
                 book.keys += page.rows.len() as u64;
                 book.bytes += page.bytes as u64;
             }
         });
-        super::rest(&node, node.clock().now() - began).await;
+        super::rest(&rebalance, rebalance.clock.now() - began).await;
         Reply::Copied(Dumped::of(&page.rows, page.full))
     }))
 }
 
 /// Whether this node is a source of this copy, now.
-fn may_send(node: &Local, peer: NodeId, asked: &Copy) -> Result<(), Failure> {
-    let (view, partition) = (node.view(), Partition(asked.partition));
+fn may_send(replica: &LocalReplica, peer: NodeId, asked: &Copy) -> Result<(), Failure> {
+    let (view, partition) = (replica.cluster.view(), Partition(asked.partition));
     let malformed = |detail: String| Failure::refused(ErrorCode::Malformed, detail);
     if !view.partitions().contains(partition) || asked.after.len() > 2 * KEY_BYTES_MAX {
         return Err(malformed("there is no such partition, or row".into()));
@@ -83,22 +87,24 @@ fn may_send(node: &Local, peer: NodeId, asked: &Copy) -> Result<(), Failure> {
         );
         return Err(Failure::refused(ErrorCode::StaleView, detail));
     }
-    let strong = moves::copies(node);
-    if !Job::of(&view, peer, partition, &strong).is_some_and(|job| job.sources.contains(&node.id()))
+    let strong = moves::copies(replica);
+    if !Job::of(&view, peer, partition, &strong)
+        .is_some_and(|job| job.sources.contains(&replica.cluster.id))
     {
-        return Err(malformed(format!("{peer} does not copy from {}", node.id())));
+        return Err(malformed(format!("{peer} does not copy from {}", replica.cluster.id)));
     }
-    if has_too_little(node, peer, partition, &strong) {
+    if has_too_little(replica, peer, partition, &strong) {
         let detail = format!(
             "{} has lost its memory, and has not heard from enough other owners what was agreed on about strong keys of partition \
              {partition}; if they have lost theirs too, somebody has to decide: `atoll repair run {partition} --accept-loss`",
-            node.id()
+            replica.cluster.id
         );
         let failure = Failure::refused(ErrorCode::Corrupt, detail);
         return Err(Failure { retry_after_ms: 1000, ..failure });
     }
-    if node.doubt().covers_partition(partition) {
-        let detail = format!("{} may have lost some of partition {partition} itself", node.id());
+    if replica.doubt.covers_partition(partition) {
+        let detail =
+            format!("{} may have lost some of partition {partition} itself", replica.cluster.id);
         let failure = Failure::refused(ErrorCode::Corrupt, detail);
         return Err(Failure { retry_after_ms: 1000, ..failure });
     }
@@ -106,14 +112,19 @@ fn may_send(node: &Local, peer: NodeId, asked: &Copy) -> Result<(), Failure> {
 }
 
 /// Whether this node shall say what was agreed on about strong keys, has lost its memory, and has heard too few others since.
-fn has_too_little(node: &Local, peer: NodeId, partition: Partition, strong: &[u8]) -> bool {
-    let (view, me) = (node.view(), node.id());
+fn has_too_little(
+    replica: &LocalReplica,
+    peer: NodeId,
+    partition: Partition,
+    strong: &[u8],
+) -> bool {
+    let (view, me) = (replica.cluster.view(), replica.cluster.id);
     let is_source = |n: &&u8| moves::sources(&view, peer, partition, **n).contains(&me);
     let mut asked = strong.iter().filter(is_source);
     asked.any(|n| {
         // who joins has nothing to say yet
         let (Owners::One(old) | Owners::Joint { old, .. }) = view.owners(partition).first(*n);
-        !node.doubt().has_heard_enough(me, partition, Owners::One(old))
+        !replica.doubt.has_heard_enough(me, partition, Owners::One(old))
     })
 }
 
@@ -130,12 +141,17 @@ struct Page {
 
 impl Page {
     /// Takes a row, if there is room for it.
-    fn add(&mut self, node: &Local, row: Bytes, value: Option<Bytes>) -> Result<(), StoreError> {
+    fn add(
+        &mut self,
+        replica: &LocalReplica,
+        row: Bytes,
+        value: Option<Bytes>,
+    ) -> Result<(), StoreError> {
         let state = match Own::of(&row, value.clone()) {
             Own::Known(record) => Some(record.bytes),
             Own::Missing => None,
             Own::Corrupt => {
-                replica::set_aside(node, &row, value.unwrap_or_default())?;
+                replica::set_aside(replica, &row, value.unwrap_or_default())?;
                 None
             }
         };
@@ -147,7 +163,7 @@ impl Page {
         }
         self.bytes += bytes;
         self.largest = self.largest.max(bytes);
-        let in_doubt = node.doubt().covers_key(&row);
+        let in_doubt = replica.doubt.covers_key(&row);
         self.rows.push(DumpedRow { row, key: Bytes::new(), hint_for: None, in_doubt, state });
         Ok(())
     }
@@ -162,25 +178,25 @@ impl Page {
 }
 
 /// The next rows of what is asked for, damaged ones included. Nobody else runs meanwhile.
-fn gather(node: &Local, peer: NodeId, asked: &Copy) -> Result<Page, StoreError> {
+fn gather(rebalance: &Rebalance, peer: NodeId, asked: &Copy) -> Result<Page, StoreError> {
     let partition = Partition(asked.partition);
     let (first, last) = asked.tokens;
-    let bytes_max = if super::is_busy(node) { PAGE_BYTES_BUSY } else { PAGE_BYTES };
+    let bytes_max = if super::is_busy(rebalance) { PAGE_BYTES_BUSY } else { PAGE_BYTES };
     let mut page = Page { rows: Vec::new(), bytes: 0, bytes_max, largest: 0, full: false };
     // of a bucket that is dropped, or kept by fewer owners than stand before the asker, nothing is copied
-    let view = node.view();
+    let view = rebalance.cluster.view();
     let is_wanted = |row: &Bytes| {
         let bucket = of_row(row);
         let is_source = || {
-            let n = node.buckets().copies(bucket);
-            moves::sources(&view, peer, partition, n).contains(&node.id())
+            let n = rebalance.replica.buckets.copies(bucket);
+            moves::sources(&view, peer, partition, n).contains(&rebalance.cluster.id)
         };
-        !node.buckets().is_dropped(bucket)
-            && fence::keeps_as(node, peer, partition, bucket)
-            && (!strong::is_strong(node, bucket) || is_source())
+        !rebalance.replica.buckets.is_dropped(bucket)
+            && fence::keeps_as(&rebalance.replica, peer, partition, bucket)
+            && (!is_strong(&rebalance.replica, bucket) || is_source())
     };
-    let from = node.view().owners(partition).from_n(peer).unwrap_or(u8::MAX);
-    if !node.buckets().any_with_copies(from..u8::MAX) {
+    let from = rebalance.cluster.view().owners(partition).from_n(peer).unwrap_or(u8::MAX);
+    if !rebalance.replica.buckets.any_with_copies(from..u8::MAX) {
         return Ok(page); // who takes a seat that is new is asked for nothing in most clusters
     }
     let mut after = match asked.after.is_empty() {
@@ -188,18 +204,19 @@ fn gather(node: &Local, peer: NodeId, asked: &Copy) -> Result<Page, StoreError> 
         false => asked.after.clone(),
     };
     if first > last {
-        let in_doubt = node.doubt().keys_of(partition, &asked.after, DUMP_ROWS_MAX + 1);
+        let in_doubt = rebalance.replica.doubt.keys_of(partition, &asked.after, DUMP_ROWS_MAX + 1);
         for row in in_doubt.into_iter().filter(is_wanted) {
-            let value = node.disk().get(Space::Data, &row)?;
-            page.add(node, row, value)?;
+            let value = rebalance.replica.disk.get(Space::Data, &row)?;
+            page.add(&rebalance.replica, row, value)?;
         }
         return Ok(page);
     }
     let prefix = partition.0.to_be_bytes();
     while !page.full {
         let step = page.step();
-        let found = node.disk().scan_queued(Space::Data, &prefix, Some(&after), step)?;
-        let said = node.disk().scan_queued(Space::Digests, &prefix, Some(&after), step)?;
+        let found = rebalance.replica.disk.scan_queued(Space::Data, &prefix, Some(&after), step)?;
+        let said =
+            rebalance.replica.disk.scan_queued(Space::Digests, &prefix, Some(&after), step)?;
         let last_of = |rows: &[(Bytes, Bytes)]| rows.last().map(|(row, _)| row.clone());
         // behind the last row of a page that is full there may be others
         let ends = [&found, &said].into_iter().filter(|rows| rows.len() == step);
@@ -208,10 +225,10 @@ fn gather(node: &Local, peer: NodeId, asked: &Copy) -> Result<Page, StoreError> 
         // of what something is said and that is not there was lost
         for (row, _) in said.iter().filter(|(row, _)| in_reach(row)) {
             if found.binary_search_by(|(record, _)| record.cmp(row)).is_err() {
-                replica::set_aside(node, row, Bytes::new())?;
+                replica::set_aside(&rebalance.replica, row, Bytes::new())?;
             }
         }
-        let in_doubt = node.doubt().keys_of(partition, &after, DUMP_ROWS_MAX + 1);
+        let in_doubt = rebalance.replica.doubt.keys_of(partition, &after, DUMP_ROWS_MAX + 1);
         let mut all: BTreeMap<Bytes, Option<Bytes>> =
             in_doubt.into_iter().filter(in_reach).map(|row| (row, None)).collect();
         let found = found.into_iter().filter(|(row, _)| in_reach(row));
@@ -221,7 +238,7 @@ fn gather(node: &Local, peer: NodeId, asked: &Copy) -> Result<Page, StoreError> 
                 return Ok(page);
             }
             if is_wanted(&row) {
-                page.add(node, row, value)?;
+                page.add(&rebalance.replica, row, value)?;
             }
         }
         match reach {

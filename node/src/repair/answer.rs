@@ -20,25 +20,34 @@ use atoll_wire::{
 };
 use bytes::Bytes;
 
-use super::trees::{LEVEL_MAX, TreeName};
+use super::Repair;
 use crate::{
-    node::{Local, failed},
-    replica::{buckets, stopping},
+    cluster::Cluster,
+    replica::{
+        LocalReplica, buckets, stopping,
+        trees::{LEVEL_MAX, TreeName},
+    },
+    request::failed,
     storage::rows,
 };
 
 /// Answers one question of a comparison.
-pub(crate) fn answer(node: &Local, caller: Caller, envelope: &Envelope, asked: &Request) -> Reply {
+pub(crate) fn answer(
+    repair: &Repair,
+    caller: Caller,
+    envelope: &Envelope,
+    asked: &Request,
+) -> Reply {
     let Some(peer) = caller.node else {
         let detail = "only a node compares, and it says who it is";
         return failed(Failure::refused(ErrorCode::NotPermitted, detail));
     };
     let answer = match asked {
-        Request::CompareRoots(asked) => answer_roots(node, peer, envelope, asked)
+        Request::CompareRoots(asked) => answer_roots(repair, peer, envelope, asked)
             .map(|which| Reply::Differing(DifferingReply { which: which.encode() })),
-        Request::Compare(asked) => answer_places(node, peer, asked)
+        Request::Compare(asked) => answer_places(&repair.replica, peer, asked)
             .map(|which| Reply::Differing(DifferingReply { which: which.encode() })),
-        Request::Entries(asked) => answer_entries(node, peer, asked).map(|keys| {
+        Request::Entries(asked) => answer_entries(&repair.replica, peer, asked).map(|keys| {
             let entries = keys.encode(&envelope.bucket.0, COMPARE_TAIL_BYTES_MAX);
             Reply::Unmatched(Unmatched { entries })
         }),
@@ -49,18 +58,18 @@ pub(crate) fn answer(node: &Local, caller: Caller, envelope: &Envelope, asked: &
 
 /// Which of our shared trees differ.
 fn answer_roots(
-    node: &Local,
+    repair: &Repair,
     peer: NodeId,
     envelope: &Envelope,
     asked: &CompareRoots,
 ) -> Result<Differing, Failure> {
-    same_view(node, envelope)?;
-    let trees = &node.repair().trees;
+    same_view(&repair.cluster, envelope)?;
+    let trees = &repair.replica.trees;
     let shared = trees.shared(peer);
     let ours = Tree::over(trees.roots(peer).into_iter());
     let (level, tail) = asked.roots.split_first().ok_or_else(malformed)?;
     let places = Places::decode(&asked.roots.slice_ref(tail)).map_err(|_| malformed())?;
-    let hidden = trees_with_hidden(node, places.width)?;
+    let hidden = trees_with_hidden(&repair.replica, places.width)?;
     let mut answer = Differing::default();
     let mut equal = Vec::new();
     for theirs in &places.places {
@@ -83,19 +92,23 @@ fn answer_roots(
             answer.depths.extend(differing.map(|one| one.map_or(0, |one| trees.depth(*one))));
         }
     }
-    node.repair().agree(node, peer, equal.into_iter().copied(), node.clock().now());
+    repair.agree(peer, equal.into_iter().copied(), repair.clock.now());
     Ok(answer)
 }
 
 /// Which places below these differ.
-fn answer_places(node: &Local, peer: NodeId, asked: &Compare) -> Result<Differing, Failure> {
-    let name = tree(node, peer, asked.partition, asked.n)?;
+fn answer_places(
+    replica: &LocalReplica,
+    peer: NodeId,
+    asked: &Compare,
+) -> Result<Differing, Failure> {
+    let name = tree(replica, peer, asked.partition, asked.n)?;
     let places = Places::decode(&asked.hashes).map_err(|_| malformed())?;
     if asked.level >= LEVEL_MAX {
         return Err(malformed());
     }
-    let trees = &node.repair().trees;
-    let hidden = hidden(node, name, places.width)?;
+    let trees = &replica.trees;
+    let hidden = hidden(replica, name, places.width)?;
     let paths: Vec<u32> =
         hidden.iter().filter_map(|row| Some(trees.place_of(row, asked.level + 1)?.path)).collect();
     let differing = |theirs: &Children| {
@@ -110,15 +123,15 @@ fn answer_places(node: &Local, peer: NodeId, asked: &Compare) -> Result<Differin
 }
 
 /// Which keys in these places differ.
-fn answer_entries(node: &Local, peer: NodeId, asked: &Entries) -> Result<Keys, Failure> {
-    let name = tree(node, peer, asked.partition, asked.n)?;
+fn answer_entries(replica: &LocalReplica, peer: NodeId, asked: &Entries) -> Result<Keys, Failure> {
+    let name = tree(replica, peer, asked.partition, asked.n)?;
     let theirs = Fingerprints::decode(&asked.fingerprints).map_err(|_| malformed())?;
-    let hidden = hidden(node, name, theirs.width)?;
+    let hidden = hidden(replica, name, theirs.width)?;
     let mut answer = Keys::default();
     let mut at = 0;
     for (path, count) in theirs.places {
         let place = place(asked.level, path)?;
-        let ours = node.repair().trees.entries(name, place);
+        let ours = replica.trees.entries(name, place);
         let ours = ours.map_err(|error| stopping(&error))?;
         let fingerprints: Vec<u64> = ours.iter().map(|entry| entry.fingerprint).collect();
         let (missing, left) =
@@ -127,7 +140,7 @@ fn answer_entries(node: &Local, peer: NodeId, asked: &Entries) -> Result<Keys, F
         answer.missing.extend(missing.iter().map(index));
         let named = left.iter().filter_map(|index| rows::bucket_and_key(&ours[*index].row));
         answer.keys.extend(named.map(|(bucket, key)| (bucket.0, key)));
-        let is_here = |row: &&Bytes| node.repair().trees.place_of(row, asked.level) == Some(place);
+        let is_here = |row: &&Bytes| replica.trees.place_of(row, asked.level) == Some(place);
         let hiding = hidden.iter().filter(is_here).filter_map(rows::bucket_and_key);
         answer.keys.extend(hiding.map(|(bucket, key)| (bucket.0, key)));
         at += count;
@@ -137,35 +150,35 @@ fn answer_entries(node: &Local, peer: NodeId, asked: &Entries) -> Result<Keys, F
 
 /// Keys of a tree that are in doubt here and of which nothing is held, so that no tree has them. They are named to
 /// whoever asks with the full width only, as those do who may have forgotten something: others have what they have.
-fn hidden(node: &Local, name: TreeName, width: Width) -> Result<Vec<Bytes>, Failure> {
-    if width == Width::Short || node.doubt().key_count() == 0 {
+fn hidden(replica: &LocalReplica, name: TreeName, width: Width) -> Result<Vec<Bytes>, Failure> {
+    if width == Width::Short || replica.doubt.key_count() == 0 {
         return Ok(Vec::new());
     }
     let mut hidden = Vec::new();
-    for row in node.doubt().keys_of(name.partition, &Bytes::new(), usize::MAX) {
-        if node.buckets().copies(buckets::of_row(&row)) != name.n {
+    for row in replica.doubt.keys_of(name.partition, &Bytes::new(), usize::MAX) {
+        if replica.buckets.copies(buckets::of_row(&row)) != name.n {
             continue;
         }
-        let said = node.repair().trees.summary(&row).map_err(|error| stopping(&error))?;
+        let said = replica.trees.summary(&row).map_err(|error| stopping(&error))?;
         hidden.extend(said.is_none().then_some(row));
     }
     Ok(hidden)
 }
 
 /// Trees with such keys.
-fn trees_with_hidden(node: &Local, width: Width) -> Result<BTreeSet<TreeName>, Failure> {
+fn trees_with_hidden(replica: &LocalReplica, width: Width) -> Result<BTreeSet<TreeName>, Failure> {
     if width == Width::Short {
         return Ok(BTreeSet::new());
     }
     let name = |row: &Bytes| {
-        let n = node.buckets().copies(buckets::of_row(row));
+        let n = replica.buckets.copies(buckets::of_row(row));
         Some(TreeName { partition: rows::partition_of_data(row)?, n })
     };
     let in_doubt: BTreeSet<TreeName> =
-        node.doubt().keys().iter().filter_map(|(row, _)| name(row)).collect();
+        replica.doubt.keys().iter().filter_map(|(row, _)| name(row)).collect();
     let mut found = BTreeSet::new();
     for name in in_doubt {
-        if !hidden(node, name, width)?.is_empty() {
+        if !hidden(replica, name, width)?.is_empty() {
             found.insert(name);
         }
     }
@@ -173,11 +186,13 @@ fn trees_with_hidden(node: &Local, width: Width) -> Result<BTreeSet<TreeName>, F
 }
 
 /// The tree that is spoken about.
-fn tree(node: &Local, peer: NodeId, partition: u16, n: u8) -> Result<TreeName, Failure> {
+fn tree(replica: &LocalReplica, peer: NodeId, partition: u16, n: u8) -> Result<TreeName, Failure> {
     let name = TreeName { partition: Partition(partition), n };
-    if node.repair().trees.shared(peer).binary_search(&name).is_err() {
-        let detail =
-            format!("{peer} and {} share no tree of partition {partition} with N={n}", node.id());
+    if replica.trees.shared(peer).binary_search(&name).is_err() {
+        let detail = format!(
+            "{peer} and {} share no tree of partition {partition} with N={n}",
+            replica.cluster.id
+        );
         return Err(Failure::refused(ErrorCode::StaleView, detail));
     }
     Ok(name)
@@ -190,8 +205,8 @@ fn place(level: u8, path: u32) -> Result<Place, Failure> {
     Ok(Place { level, path })
 }
 
-fn same_view(node: &Local, envelope: &Envelope) -> Result<(), Failure> {
-    let epoch = node.view().epoch();
+fn same_view(cluster: &Cluster, envelope: &Envelope) -> Result<(), Failure> {
+    let epoch = cluster.view().epoch();
     if envelope.epoch != epoch {
         let detail = format!("compared at epoch {}, here it is {epoch}", envelope.epoch);
         return Err(Failure::refused(ErrorCode::StaleView, detail));

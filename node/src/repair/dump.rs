@@ -11,8 +11,8 @@ use atoll_wire::{Dump, Dumped, DumpedRow, ErrorCode, Failure, Reply, limits::DUM
 use bytes::Bytes;
 
 use crate::{
-    node::{Local, failed},
-    replica,
+    replica::{self, LocalReplica},
+    request::failed,
     storage::{Space, StoreError, record::Record, rows},
 };
 
@@ -23,16 +23,16 @@ const PAGE_BYTES: usize = 256 << 10;
 const STEP: usize = 16;
 
 /// Answers a dump.
-pub(crate) fn dump(node: &Local, dump: &Dump) -> Reply {
-    let partitions = node.view().partitions().count();
+pub(crate) fn dump(replica: &LocalReplica, dump: &Dump) -> Reply {
+    let partitions = replica.cluster.view().partitions().count();
     if u32::from(dump.partition) >= partitions {
         let detail = format!("partition {}: there are 0 to {}", dump.partition, partitions - 1);
         return failed(Failure::refused(ErrorCode::Malformed, detail));
     }
     let partition = Partition(dump.partition);
     let page = match dump.hints {
-        false => records(node, partition, &dump.after),
-        true => hints(node, partition, &dump.after),
+        false => records(replica, partition, &dump.after),
+        true => hints(replica, partition, &dump.after),
     };
     match page {
         Ok(page) => Reply::Dumped(Dumped::of(&page.rows, page.full)),
@@ -51,7 +51,7 @@ struct Page {
 
 impl Page {
     /// Takes a row, if there is room for it.
-    fn add(&mut self, node: &Local, data_row: Bytes, row: Bytes, value: Option<&Bytes>) {
+    fn add(&mut self, replica: &LocalReplica, data_row: Bytes, row: Bytes, value: Option<&Bytes>) {
         let record = value.and_then(|value| Record::decode(&row, value).ok());
         let state = record.map(|record| record.bytes);
         let bytes = 2 * row.len() + state.as_ref().map_or(0, Bytes::len);
@@ -67,7 +67,7 @@ impl Page {
                 .then(|| rows::target_of_hint(&row))
                 .flatten()
                 .map(|at| at.0),
-            in_doubt: node.doubt().covers(&data_row),
+            in_doubt: replica.doubt.covers(&data_row),
             row,
             state,
         });
@@ -75,15 +75,19 @@ impl Page {
 }
 
 /// The own records, and those set aside that have no successor.
-fn records(node: &Local, partition: Partition, after: &Bytes) -> Result<Page, StoreError> {
+fn records(
+    replica: &LocalReplica,
+    partition: Partition,
+    after: &Bytes,
+) -> Result<Page, StoreError> {
     let prefix = partition.0.to_be_bytes();
     let mut page = Page::default();
     let mut after = after.clone();
     while !page.full {
-        let found = node.disk().scan(Space::Data, &prefix, behind(&after), STEP)?;
+        let found = replica.disk.scan(Space::Data, &prefix, behind(&after), STEP)?;
         let last = found.last().map(|(row, _)| row.clone()).filter(|_| found.len() == STEP);
-        let mut both: BTreeMap<Bytes, Option<Bytes>> = node
-            .doubt()
+        let mut both: BTreeMap<Bytes, Option<Bytes>> = replica
+            .doubt
             .keys_of(partition, &after, DUMP_ROWS_MAX + 1)
             .into_iter()
             .filter(|row| last.as_ref().is_none_or(|last| row <= last))
@@ -91,7 +95,7 @@ fn records(node: &Local, partition: Partition, after: &Bytes) -> Result<Page, St
             .collect();
         both.extend(found.into_iter().map(|(row, value)| (row, Some(value))));
         for (row, value) in both {
-            page.add(node, row.clone(), row, value.as_ref());
+            page.add(replica, row.clone(), row, value.as_ref());
         }
         match last {
             Some(last) => after = last,
@@ -102,10 +106,11 @@ fn records(node: &Local, partition: Partition, after: &Bytes) -> Result<Page, St
 }
 
 /// What is kept for the members, one after the other.
-fn hints(node: &Local, partition: Partition, after: &Bytes) -> Result<Page, StoreError> {
+fn hints(replica: &LocalReplica, partition: Partition, after: &Bytes) -> Result<Page, StoreError> {
     let mut page = Page::default();
     let mut after = after.clone();
-    let mut members: Vec<NodeId> = node.view().members().iter().map(|member| member.id).collect();
+    let mut members: Vec<NodeId> =
+        replica.cluster.view().members().iter().map(|member| member.id).collect();
     members.sort();
     for member in members {
         let prefix = rows::hint(member, &partition.0.to_be_bytes());
@@ -116,11 +121,11 @@ fn hints(node: &Local, partition: Partition, after: &Bytes) -> Result<Page, Stor
             after = Bytes::new();
         }
         while !page.full {
-            let found = node.disk().scan(Space::Hints, &prefix, behind(&after), STEP)?;
+            let found = replica.disk.scan(Space::Hints, &prefix, behind(&after), STEP)?;
             let Some((last, _)) = found.last() else { break };
             after = last.clone();
             for (row, value) in &found {
-                page.add(node, rows::data_of_hint(row), row.clone(), Some(value));
+                page.add(replica, rows::data_of_hint(row), row.clone(), Some(value));
             }
         }
     }

@@ -33,15 +33,13 @@ use futures_util::{
 };
 use tokio::time::Instant;
 
-use super::{
-    Round,
-    trees::{LEVEL_MAX, TreeName},
-};
+use super::{Repair, Round};
 use crate::{
-    collection::catch_up,
-    membership::identity,
-    node::{Local, Node},
-    replica::buckets::{gossip, of_row},
+    cluster::Cluster,
+    replica::{
+        buckets::{gossip, of_row},
+        trees::{LEVEL_MAX, TreeName},
+    },
     storage::rows,
 };
 
@@ -74,33 +72,40 @@ const REST_PER_WORK: u32 = 4;
 const REST_MAX: Duration = Duration::from_secs(1);
 
 /// Compares with one peer whenever there is a reason to, as long as it is a member.
-pub(crate) async fn compare_with(node: Arc<Node>, peer: NodeId) {
-    while node.view().member(peer).is_some() {
-        node.repair().time_to_begin(&node, peer).await;
-        let Ok(_place) = node.repair().rounds.acquire().await else { return };
-        node.repair().began(peer);
+///
+/// `catch_up` fetches the peer's floors for the given partitions, and returns the partitions for
+/// which it succeeded.
+pub(crate) async fn compare_with<F: Future<Output = BTreeSet<Partition>>>(
+    repair: Arc<Repair>,
+    peer: NodeId,
+    catch_up: impl Fn(BTreeSet<Partition>) -> F,
+) {
+    while repair.cluster.view().member(peer).is_some() {
+        repair.time_to_begin(peer).await;
+        let Ok(_place) = repair.rounds.acquire().await else { return };
+        repair.began(peer);
         // doubt ends only where this node has the peer's floors
-        let doubted = node.doubt().to_compare_with(peer);
-        let caught_up = catch_up::with(&node, peer, &doubted, catch_up::Compare::IfBehind).await;
-        let how = match Exchange::of(&node, peer, caught_up).run().await {
+        let doubted = repair.replica.doubt.to_compare_with(peer);
+        let caught_up = catch_up(doubted).await;
+        let how = match Exchange::of(&repair, peer, caught_up).run().await {
             Ok(how) => how,
             Err(Broken(why)) => {
                 tracing::debug!(%peer, why, "a comparison broke off");
                 Round::Broken
             }
         };
-        node.repair().ended(peer, how, node.clock().now());
+        repair.ended(peer, how, repair.clock.now());
     }
 }
 
 /// Compares these partitions with a peer now, with whole hashes. Gives those of which this node then holds all that the peer held at
 /// the beginning, in the buckets whose tombstones are collected.
 pub(crate) async fn compare_fully(
-    node: &Arc<Node>,
+    repair: &Arc<Repair>,
     peer: NodeId,
     partitions: &BTreeSet<Partition>,
 ) -> BTreeSet<Partition> {
-    let exchange = Exchange::of(node, peer, BTreeSet::new());
+    let exchange = Exchange::of(repair, peer, BTreeSet::new());
     let mut exchange = Exchange { width: Width::Full, for_floors: true, ..exchange };
     exchange.run_on(partitions).await.unwrap_or_else(|Broken(why)| {
         tracing::debug!(%peer, why, "a comparison broke off");
@@ -113,7 +118,7 @@ pub(super) struct Broken(pub(super) String);
 
 /// One comparison.
 pub(super) struct Exchange<'a> {
-    pub(super) node: &'a Arc<Node>,
+    pub(super) repair: &'a Arc<Repair>,
     pub(super) peer: NodeId,
     /// Partitions of which we may have forgotten something, and which were not yet compared with this peer.
     pub(super) doubted: BTreeSet<Partition>,
@@ -138,23 +143,24 @@ pub(super) struct Found {
 }
 
 impl<'a> Exchange<'a> {
-    fn of(node: &'a Arc<Node>, peer: NodeId, doubted: BTreeSet<Partition>) -> Self {
+    fn of(repair: &'a Arc<Repair>, peer: NodeId, doubted: BTreeSet<Partition>) -> Self {
         // where a key that is overlooked would be taken for known, nothing is left to luck
         let width = if doubted.is_empty() { Width::Short } else { Width::Full };
-        let (equal, working_since) = (BTreeSet::new(), node.clock().now());
-        let has_vote = identity::has_vote(node);
-        Exchange { node, peer, doubted, for_floors: false, width, equal, working_since, has_vote }
+        let (equal, working_since) = (BTreeSet::new(), repair.clock.now());
+        let has_vote = repair.replica.lifecycle.has_vote();
+        Exchange { repair, peer, doubted, for_floors: false, width, equal, working_since, has_vote }
     }
 
     async fn run(mut self) -> Result<Round, Broken> {
-        let compared_at = self.node.clock().now();
+        let compared_at = self.repair.clock.now();
         let mut differing = self.differing_trees().await?;
-        let shared = self.node.repair().trees.shared(self.peer).to_vec();
+        let shared = self.repair.replica.trees.shared(self.peer).to_vec();
         let equal = shared.into_iter().filter(|tree| !differing.contains_key(tree));
         self.confirm(equal.collect(), compared_at).await?;
         // what a move copies anyway is not fetched key by key as well
         differing.retain(|TreeName { partition, .. }, _| {
-            self.doubted.contains(partition) || !is_copied(self.node, self.peer, *partition)
+            self.doubted.contains(partition)
+                || !is_copied(&self.repair.cluster, self.peer, *partition)
         });
         let found = self.differing_keys(differing).await?;
         let nothing = |found: &Found| found.complete && found.rows.is_empty();
@@ -165,7 +171,7 @@ impl<'a> Exchange<'a> {
             return Ok(Round::Done);
         }
         tokio::time::sleep(IN_FLIGHT_FOR).await;
-        self.working_since = self.node.clock().now();
+        self.working_since = self.repair.clock.now();
         let whole = found.values().all(|found| found.complete);
         let complete = self.mend_all(found).await?;
         self.confirm(complete, compared_at).await?;
@@ -177,7 +183,7 @@ impl<'a> Exchange<'a> {
         &mut self,
         partitions: &BTreeSet<Partition>,
     ) -> Result<BTreeSet<Partition>, Broken> {
-        let trees = &self.node.repair().trees;
+        let trees = &self.repair.replica.trees;
         let mut differing = match partitions.first() {
             // roots are compared under one view only, and while partitions move views do not last
             Some(only) if partitions.len() == 1 => {
@@ -202,28 +208,28 @@ impl<'a> Exchange<'a> {
         partitions.dedup();
         self.equal.extend(&trees);
         let is_equal = |partition: &Partition| {
-            let shared = self.node.repair().trees.shared_of(self.peer, *partition);
+            let shared = self.repair.replica.trees.shared_of(self.peer, *partition);
             shared.iter().all(|tree| self.equal.contains(tree))
         };
         let doubted = partitions.iter().filter(|partition| self.doubted.contains(partition));
         let ends = doubted
             .filter(|partition| is_equal(partition))
-            .map(|partition| self.node.doubt().compared(*partition, self.peer, at));
+            .map(|partition| self.repair.replica.doubt.compared(*partition, self.peer, at));
         for ended in join_all(ends).await {
             ended.map_err(|error| Broken(error.to_string()))?;
         }
         if self.has_vote {
             let equal = partitions.iter().copied().filter(|partition| is_equal(partition));
-            let knows = |at: &Partition| self.node.repair().knows_strong(self.peer, *at);
-            self.node.doubt().heard(equal.filter(knows).collect::<Vec<_>>(), self.peer);
+            let knows = |at: &Partition| self.repair.knows_strong(self.peer, *at);
+            self.repair.replica.doubt.heard(equal.filter(knows).collect::<Vec<_>>(), self.peer);
         }
-        self.node.repair().agree(self.node, self.peer, trees, at);
+        self.repair.agree(self.peer, trees, at);
         Ok(())
     }
 
     /// The shared trees that differ, with the depths of the peer's.
     async fn differing_trees(&mut self) -> Result<BTreeMap<TreeName, u8>, Broken> {
-        let trees = &self.node.repair().trees;
+        let trees = &self.repair.replica.trees;
         let shared = trees.shared(self.peer);
         if let [only] = &shared[..]
             && trees.depth(*only) > 0
@@ -289,7 +295,7 @@ impl<'a> Exchange<'a> {
 
     /// The keys of one tree that differ. At most as many as there is room for, or a few more.
     async fn descend(&self, tree: TreeName, their_depth: u8, room: usize) -> Result<Found, Broken> {
-        let depth = self.node.repair().trees.depth(tree).max(their_depth).min(LEVEL_MAX);
+        let depth = self.repair.replica.trees.depth(tree).max(their_depth).min(LEVEL_MAX);
         let mut width = self.width;
         let mut paths = vec![0u32];
         let mut level = 0;
@@ -324,7 +330,7 @@ impl<'a> Exchange<'a> {
         for chunk in paths.chunks(PLACES_PER_CALL) {
             let children = |path: &u32| {
                 let place = Place { level, path: *path };
-                Ok((*path, self.node.repair().trees.children(tree, place)?))
+                Ok((*path, self.repair.replica.trees.children(tree, place)?))
             };
             let children = chunk.iter().map(children).collect::<Result<Vec<_>, _>>();
             let mut hashes = Vec::new();
@@ -367,7 +373,7 @@ impl<'a> Exchange<'a> {
                 && sent.len() < KEYS_PER_CALL
             {
                 let place = Place { level, path: **path };
-                let entries = self.node.repair().trees.entries(tree, place).map_err(failed)?;
+                let entries = self.repair.replica.trees.entries(tree, place).map_err(failed)?;
                 if (sent.len() + entries.len()) * width.bytes() > COMPARE_TAIL_BYTES_MAX / 2 {
                     if sent.is_empty() {
                         found.complete = false; // this tree is about to grow; then its places have fewer keys
@@ -401,7 +407,7 @@ impl<'a> Exchange<'a> {
         let TreeName { partition, n } = tree;
         let fingerprints = asked.encode();
         let sent = fingerprints.len();
-        let bucket = BucketId::default_bucket(self.node.view().bucket_n());
+        let bucket = BucketId::default_bucket(self.repair.cluster.view().bucket_n());
         let entries = Entries { partition: partition.0, n, level, fingerprints };
         let Reply::Unmatched(answer) = self.call(Request::Entries(entries)).await? else {
             return Err(nonsense());
@@ -413,11 +419,11 @@ impl<'a> Exchange<'a> {
 
     /// Rows of buckets that were never heard of here: the peer knows what they are. Whether it does.
     async fn learn_buckets(&self, rows: &[Bytes]) -> bool {
-        let is_known = |row: &Bytes| !self.node.buckets().is_unheard_of(of_row(row));
+        let is_known = |row: &Bytes| !self.repair.replica.buckets.is_unheard_of(of_row(row));
         if rows.iter().all(is_known) {
             return true;
         }
-        gossip::pull(self.node, self.peer, self.node.clock().now() + CALL_LIMIT).await;
+        gossip::pull(&self.repair.replica, self.peer, self.repair.clock.now() + CALL_LIMIT).await;
         rows.iter().all(is_known)
     }
 
@@ -425,23 +431,24 @@ impl<'a> Exchange<'a> {
     /// of that goes on either side by itself.
     fn is_mended(&self, tree: TreeName, row: &Bytes) -> bool {
         let bucket = of_row(row);
-        let is_of_tree = self.node.repair().trees.of_bucket(tree.partition, bucket) == Some(tree);
-        let matters = !self.for_floors || self.node.kind_of(bucket).is_some_and(Kind::is_collected);
-        is_of_tree && matters && !self.node.buckets().is_dropped(bucket)
+        let is_of_tree = self.repair.replica.trees.of_bucket(tree.partition, bucket) == Some(tree);
+        let matters =
+            !self.for_floors || self.repair.replica.kind_of(bucket).is_some_and(Kind::is_collected);
+        is_of_tree && matters && !self.repair.replica.buckets.is_dropped(bucket)
     }
 
     /// The row of a key that the peer has named.
     fn row(&self, partition: Partition, bucket: BucketId, key: &Bytes) -> Result<Bytes, Broken> {
         let token = Token::of(&bucket.0, key);
         let fits = !key.is_empty() && key.len() <= KEY_BYTES_MAX;
-        if !fits || self.node.view().partition(token) != partition {
+        if !fits || self.repair.cluster.view().partition(token) != partition {
             return Err(nonsense());
         }
         Ok(rows::data(partition, token, bucket, key))
     }
 
     pub(super) async fn call(&self, request: Request) -> Result<Reply, Broken> {
-        let bucket = BucketId::default_bucket(self.node.view().bucket_n());
+        let bucket = BucketId::default_bucket(self.repair.cluster.view().bucket_n());
         match self.call_about(bucket, request).await? {
             Reply::Failed(failure) => Err(Broken(failure.to_string())),
             reply => Ok(reply),
@@ -454,38 +461,39 @@ impl<'a> Exchange<'a> {
         bucket: BucketId,
         request: Request,
     ) -> Result<Reply, Broken> {
-        let envelope = self.node.envelope_for(self.node.clock().now() + CALL_LIMIT, 0, bucket);
-        let call = self.node.transport().call(self.peer, Lane::Bulk, envelope, request);
+        let envelope =
+            self.repair.cluster.envelope_for(self.repair.clock.now() + CALL_LIMIT, 0, bucket);
+        let call = self.repair.cluster.transport.call(self.peer, Lane::Bulk, envelope, request);
         let Ok(result) = tokio::time::timeout(CALL_LIMIT, call).await else {
             return Err(Broken("no answer".into()));
         };
-        self.node.failure_detector().learn(self.peer, &result);
+        self.repair.cluster.failure_detector.learn(self.peer, &result);
         result.map(|(_, reply)| reply).map_err(|error| Broken(error.to_string()))
     }
 
     pub(super) fn count_bytes(&self, partition: Partition, bytes: usize) {
-        self.node.repair().book(partition, |book| book.bytes += bytes as u64);
+        self.repair.book(partition, |book| book.bytes += bytes as u64);
     }
 
     /// Lets others run; while clients are served, for several times as long as we have worked. A comparison for floors does not rest:
     /// the busier the node, the more tombstones would pile up behind it.
     pub(super) async fn rest(&mut self) {
-        let now = self.node.clock().now();
-        if self.node.repair().is_busy(now) && !self.for_floors {
+        let now = self.repair.clock.now();
+        if self.repair.activity.is_busy(now) && !self.for_floors {
             let worked = now.saturating_duration_since(self.working_since);
             tokio::time::sleep((worked * REST_PER_WORK).min(REST_MAX)).await;
         }
         tokio::task::yield_now().await;
-        self.working_since = self.node.clock().now();
+        self.working_since = self.repair.clock.now();
     }
 }
 
 /// Whether one of the two takes a seat of this partition and copies it from whoever held the seat.
-fn is_copied(node: &Local, peer: NodeId, partition: Partition) -> bool {
-    match node.view().owners(partition) {
+fn is_copied(cluster: &Cluster, peer: NodeId, partition: Partition) -> bool {
+    match cluster.view().owners(partition) {
         Owners::One(_) => false,
         Owners::Joint { old, new } => {
-            seats(old, new).iter().any(|(_, joins)| *joins == node.id() || *joins == peer)
+            seats(old, new).iter().any(|(_, joins)| *joins == cluster.id || *joins == peer)
         }
     }
 }

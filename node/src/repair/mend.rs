@@ -14,13 +14,9 @@ use atoll_wire::{
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _};
 
-use super::{
-    exchange::{Broken, Exchange, Found},
-    trees::TreeName,
-};
+use super::exchange::{Broken, Exchange, Found};
 use crate::{
-    collection::floors::KeyFloor,
-    replica,
+    replica::{self, floors::KeyFloor, trees::TreeName},
     storage::{rows, summary::Summary},
     strong::home,
 };
@@ -56,14 +52,13 @@ impl Exchange<'_> {
     ) -> Result<Vec<TreeName>, Broken> {
         for (TreeName { partition, .. }, found) in &found {
             let backlog = u32::try_from(found.rows.len()).unwrap_or(u32::MAX);
-            self.node
-                .repair()
+            self.repair
                 .book(*partition, |book| book.backlog = book.backlog.saturating_add(backlog));
         }
         let all = found.keys().copied().collect::<Vec<_>>();
         let mended = self.mend_each(found).await;
         for tree in all {
-            self.node.repair().book(tree.partition, |book| book.backlog = 0); // what is left is found again
+            self.repair.book(tree.partition, |book| book.backlog = 0); // what is left is found again
         }
         mended
     }
@@ -87,7 +82,7 @@ impl Exchange<'_> {
             let at_once = (IN_FLIGHT_BYTES_MAX / largest.max(1)).clamp(1, IN_FLIGHT_MAX);
             let (chunk, later) = rest.split_at(rest.len().min(at_once * 4));
             rest = later;
-            while self.node.disk().is_full() {
+            while self.repair.replica.disk.is_full() {
                 tokio::time::sleep(DISK_PAUSE).await;
             }
             let outcomes = stream::iter(chunk.to_vec())
@@ -100,7 +95,7 @@ impl Exchange<'_> {
                 let (outcome, bytes) = outcome?;
                 largest = largest.max(bytes);
                 let repaired = matches!(outcome, Outcome::Mended | Outcome::MendedHere);
-                self.node.repair().book(tree.partition, |book| {
+                self.repair.book(tree.partition, |book| {
                     book.backlog = book.backlog.saturating_sub(1);
                     book.keys_repaired += u64::from(repaired);
                     book.bytes += bytes as u64;
@@ -115,7 +110,7 @@ impl Exchange<'_> {
             }
             self.rest().await;
         }
-        let settled = self.node.disk().settled().done().await;
+        let settled = self.repair.replica.disk.settled().done().await;
         settled.map_err(|error| Broken(error.to_string()))?;
         Ok(trees.into_iter().filter(|one| !incomplete.contains(one)).collect())
     }
@@ -124,7 +119,9 @@ impl Exchange<'_> {
     /// Gives the bytes of the states that travelled, too.
     async fn mend(&self, partition: Partition, row: Bytes) -> Result<(Outcome, usize), Broken> {
         let (bucket, key) = rows::bucket_and_key(&row).expect("only rows of keys are found");
-        let Some(kind) = self.node.kind_of(bucket) else { return Ok((Outcome::Later, 0)) };
+        let Some(kind) = self.repair.replica.kind_of(bucket) else {
+            return Ok((Outcome::Later, 0));
+        };
         let fetch = Fetch {
             key: key.clone(),
             durable: true,
@@ -134,7 +131,7 @@ impl Exchange<'_> {
             ballot: None,
         };
         let (theirs, fetched) = match self.call_about(bucket, Request::Fetch(fetch)).await? {
-            Reply::Fetched(fetched) => match self.node.fetched(bucket, &fetched) {
+            Reply::Fetched(fetched) => match self.repair.replica.fetched(bucket, &fetched) {
                 Some(theirs) => (theirs, fetched.state.len()),
                 None => return Err(Broken("what was fetched is no state".into())),
             },
@@ -150,7 +147,7 @@ impl Exchange<'_> {
             self.check_summary(&row, &ours)?;
             return Ok((Outcome::WasInFlight, fetched));
         }
-        let floor = KeyFloor::of(self.node, &row).held;
+        let floor = KeyFloor::of(&self.repair.replica, &row).held;
         let mut joined = Replica { state: ours.clone(), floor: floor.clone() };
         joined.join(theirs.clone());
         // an owner that has collected a tombstone before the other one does not lack it
@@ -158,7 +155,7 @@ impl Exchange<'_> {
             *state != joined.state && !(state.is_unknown() && floor.stands_for(&joined.state))
         };
         let (we_lack, they_lack) = (lacks(&ours, &floor), lacks(&theirs.state, &theirs.floor));
-        if we_lack && replica::join(self.node, &row, theirs, Ack::Durable).is_err() {
+        if we_lack && replica::join(&self.repair.replica, &row, theirs, Ack::Durable).is_err() {
             self.settle(kind, bucket, &key, Ballot::NONE);
             return Ok((Outcome::Later, fetched));
         }
@@ -183,13 +180,14 @@ impl Exchange<'_> {
     /// One of the two has promised more than the record says, which is then the home's to end.
     fn settle(&self, kind: Kind, bucket: BucketId, key: &Bytes, promised: Ballot) {
         if kind == Kind::Strong {
-            home::settle(self.node, bucket, key.clone(), promised);
+            home::settle(&self.repair.strong, bucket, key.clone(), promised);
         }
     }
 
     /// Our own copy. One that turns out to be damaged is set aside and counts as missing.
     fn own(&self, row: &Bytes, kind: Kind) -> Result<State, Broken> {
-        let own = replica::read(self.node, row).map_err(|error| Broken(error.to_string()))?;
+        let own =
+            replica::read(&self.repair.replica, row).map_err(|error| Broken(error.to_string()))?;
         Ok(own.map_or_else(|| State::unknown(kind), |record| record.state))
     }
 
@@ -199,7 +197,7 @@ impl Exchange<'_> {
         if !self.doubted.contains(&partition) {
             return Outcome::Later;
         }
-        match self.node.doubt().doubt_key(row) {
+        match self.repair.replica.doubt.doubt_key(row) {
             true => Outcome::WasInFlight, // on stable storage with all the others
             false => Outcome::Later,
         }
@@ -208,7 +206,7 @@ impl Exchange<'_> {
     /// The states are equal and were said not to be. If what is said of ours is wrong (nothing guards those rows), it is
     /// said anew.
     fn check_summary(&self, row: &Bytes, ours: &State) -> Result<(), Broken> {
-        let trees = &self.node.repair().trees;
+        let trees = &self.repair.replica.trees;
         let said = trees.summary(row).map_err(|error| Broken(error.to_string()))?;
         let right = (!ours.is_unknown()).then(|| Summary::of(ours));
         if said != right
@@ -216,7 +214,7 @@ impl Exchange<'_> {
         {
             tracing::warn!("what was said of a record was wrong; it is said anew");
             trees.update(row, said, Some(right));
-            drop(self.node.disk().write(vec![right.write(row)], Ack::Durable));
+            drop(self.repair.replica.disk.write(vec![right.write(row)], Ack::Durable));
         }
         Ok(())
     }

@@ -7,7 +7,7 @@
 //! Doubt may end only when
 //! - **every** other owner has answered: the one left out may alone have what was lost here;
 //! - **one of them at least is not in doubt** itself: when all are, nobody knows what the key was, and saying "not found"
-//!   would be a guess. Then the doubt stays, reads fail with the reason, and somebody has to decide ([`crate::repair::doubt::Doubt::accept`]);
+//!   would be a guess. Then the doubt stays, reads fail with the reason, and somebody has to decide ([`crate::replica::doubt::Doubt::accept`]);
 //! - the question was put **later than the last write could end** that had counted this owner's lost copy: its other copies
 //!   may have been on their way until then. So the data are back at once, and the doubt goes after a minute.
 
@@ -25,9 +25,7 @@ use futures_util::{
 use tokio::time::Instant;
 
 use crate::{
-    node::Node,
-    repair::doubt::LAST_WRITE,
-    replica,
+    replica::{self, LocalReplica, doubt::LAST_WRITE},
     storage::{StoreError, rows},
 };
 
@@ -65,21 +63,21 @@ enum Compared {
 }
 
 /// Compares keys in doubt with their other owners until none is left. For ever.
-pub(crate) async fn watch(node: Arc<Node>) {
+pub(crate) async fn watch(replica: Arc<LocalReplica>) {
     let mut pending: BTreeMap<Bytes, Pending> = BTreeMap::new();
     loop {
-        let added = node.doubt().added.notified();
-        let came_up = node.failure_detector().came_up.notified();
+        let added = replica.doubt.added.notified();
+        let came_up = replica.cluster.failure_detector.came_up.notified();
         tokio::pin!(added, came_up);
         added.as_mut().enable();
         came_up.as_mut().enable(); // before looking, or a change in between would be missed
-        let now = node.clock().now();
+        let now = replica.clock.now();
         for (row, key) in &mut pending {
-            if node.doubt().is_accepted(row) {
+            if replica.doubt.is_accepted(row) {
                 key.again_at = key.again_at.min(now + key.pause.min(PAUSE));
             }
         }
-        learn(&mut pending, node.doubt().keys(), now);
+        learn(&mut pending, replica.doubt.keys(), now);
         let due: Vec<Bytes> = pending
             .iter()
             .filter(|(_, key)| key.again_at <= now)
@@ -97,7 +95,7 @@ pub(crate) async fn watch(node: Arc<Node>) {
             }
             continue;
         }
-        if compare_all(&node, due, &mut pending).await.is_err() {
+        if compare_all(&replica, due, &mut pending).await.is_err() {
             return; // the storage has failed, the node stops
         }
     }
@@ -113,7 +111,7 @@ fn learn(pending: &mut BTreeMap<Bytes, Pending>, in_doubt: Vec<(Bytes, u64)>, no
 }
 
 async fn compare_all(
-    node: &Arc<Node>,
+    replica: &Arc<LocalReplica>,
     due: Vec<Bytes>,
     pending: &mut BTreeMap<Bytes, Pending>,
 ) -> Result<(), StoreError> {
@@ -123,8 +121,8 @@ async fn compare_all(
         while asking.len() < AT_ONCE
             && let Some(row) = due.next()
         {
-            let asked_at = node.clock().now();
-            asking.push(async move { (compare(node, &row).await, row, asked_at) });
+            let asked_at = replica.clock.now();
+            asking.push(async move { (compare(replica, &row).await, row, asked_at) });
         }
         let Some((compared, row, asked_at)) = asking.next().await else { return Ok(()) };
         let Some(key) = pending.get_mut(&row) else { continue };
@@ -132,11 +130,11 @@ async fn compare_all(
         let compared = compared?;
         match compared {
             Compared::WithAll if asked_at >= late_enough => {
-                node.doubt().key_compared(&row, key.damage).await?;
+                replica.doubt.key_compared(&row, key.damage).await?;
                 tracing::info!(row = %row.escape_ascii(), "a damaged record is whole again");
             }
-            Compared::AllInDoubt if node.doubt().is_accepted(&row) => {
-                node.doubt().key_compared(&row, key.damage).await?;
+            Compared::AllInDoubt if replica.doubt.is_accepted(&row) => {
+                replica.doubt.key_compared(&row, key.damage).await?;
                 tracing::warn!(row = %row.escape_ascii(), "what is left of a key is accepted");
             }
             Compared::WithAll => key.again_at = late_enough,
@@ -145,7 +143,7 @@ async fn compare_all(
                     let row = row.escape_ascii();
                     tracing::error!(%row, "every copy of a key is damaged or in doubt");
                 }
-                key.again_at = node.clock().now() + key.pause;
+                key.again_at = replica.clock.now() + key.pause;
                 key.pause = (key.pause * 2).min(PAUSE_MAX);
             }
         }
@@ -162,21 +160,22 @@ enum Answer {
 }
 
 /// Asks all other owners for a key and joins what they have.
-async fn compare(node: &Arc<Node>, row: &Bytes) -> Result<Compared, StoreError> {
+async fn compare(replica: &Arc<LocalReplica>, row: &Bytes) -> Result<Compared, StoreError> {
     let (Some((bucket, key)), Some(partition)) =
         (rows::bucket_and_key(row), rows::partition_of_data(row))
     else {
         return Ok(Compared::Incomplete); // the name itself is damaged: nobody can be asked
     };
-    let view = node.view();
-    let keepers = view.owners(partition).first(node.buckets().copies(bucket));
+    let view = replica.cluster.view();
+    let keepers = view.owners(partition).first(replica.buckets.copies(bucket));
     let owners = view.living(keepers);
     let (Owners::One(settled) | Owners::Joint { old: settled, .. }) = keepers;
-    if !owners.contains(&node.id()) {
+    if !owners.contains(&replica.cluster.id) {
         return Ok(Compared::Incomplete); // what is left of it here is handed over (`moves::clean`)
     }
-    let others: Vec<NodeId> = owners.into_iter().filter(|owner| *owner != node.id()).collect();
-    let asked = others.iter().map(|owner| ask(node, *owner, bucket, key.clone()));
+    let others: Vec<NodeId> =
+        owners.into_iter().filter(|owner| *owner != replica.cluster.id).collect();
+    let asked = others.iter().map(|owner| ask(replica, *owner, bucket, key.clone()));
     let answers = join_all(asked).await;
 
     let mut joined: Option<Replica> = None;
@@ -197,12 +196,12 @@ async fn compare(node: &Arc<Node>, row: &Bytes) -> Result<Compared, StoreError> 
     }
     // What only owners in doubt have stays with them for now. With it here, our trees would be equal to those of an owner
     // that has lost its memory and compares with us: it would end its doubt without ever hearing of this key.
-    let may_keep = any_sure || node.doubt().is_accepted(row);
+    let may_keep = any_sure || replica.doubt.is_accepted(row);
     if let Some(joined) = joined
         && !(joined.state.is_unknown() && joined.floor.is_none())
         && may_keep
     {
-        match replica::restore(node, row, joined) {
+        match replica::restore(replica, row, joined) {
             Ok(kept) => kept.done().await?,
             Err(_) => return Ok(Compared::Incomplete), // no room on the disk; later perhaps
         }
@@ -214,8 +213,8 @@ async fn compare(node: &Arc<Node>, row: &Bytes) -> Result<Compared, StoreError> 
     })
 }
 
-fn ask(node: &Arc<Node>, owner: NodeId, bucket: BucketId, key: Bytes) -> Boxed<Answer> {
-    if node.failure_detector().is_down(owner) {
+fn ask(replica: &Arc<LocalReplica>, owner: NodeId, bucket: BucketId, key: Bytes) -> Boxed<Answer> {
+    if replica.cluster.failure_detector.is_down(owner) {
         return Box::pin(async { Answer::Silent });
     }
     let fetch = Request::Fetch(Fetch {
@@ -226,16 +225,16 @@ fn ask(node: &Arc<Node>, owner: NodeId, bucket: BucketId, key: Bytes) -> Boxed<A
         held: None,
         ballot: None,
     });
-    let envelope = node.envelope_for(node.clock().now() + PATIENCE, 0, bucket);
-    let call = node.transport().call(owner, Lane::Bulk, envelope, fetch);
-    let node = node.clone();
+    let envelope = replica.cluster.envelope_for(replica.clock.now() + PATIENCE, 0, bucket);
+    let call = replica.cluster.transport.call(owner, Lane::Bulk, envelope, fetch);
+    let replica = replica.clone();
     Box::pin(async move {
         let Ok(answer) = tokio::time::timeout(PATIENCE, call).await else {
             return Answer::Silent;
         };
-        node.failure_detector().learn(owner, &answer);
+        replica.cluster.failure_detector.learn(owner, &answer);
         match answer {
-            Ok((_, Reply::Fetched(fetched))) => match node.fetched(bucket, &fetched) {
+            Ok((_, Reply::Fetched(fetched))) => match replica.fetched(bucket, &fetched) {
                 Some(theirs) => Answer::Says(theirs, fetched.doubt != Doubt::No),
                 None => Answer::Silent,
             },

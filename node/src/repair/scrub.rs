@@ -23,14 +23,10 @@ use atoll_wire::Ack;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
 use crate::{
-    node::{Local, Node},
-    replica::{self, Own},
+    repair::Repair,
+    replica::{self, LocalReplica, Own},
     storage::{Space, StoreError, meta, record::Record, rows},
 };
-
-/// How long a scrub takes unless the settings say otherwise. Disks find about one damaged sector per disk and year; two
-/// weeks keep two copies from being damaged at the same time, and cost a disk with 100 GB less than 0.1 MB/s.
-pub const SCRUB_PERIOD: Duration = Duration::from_secs(14 * 24 * 60 * 60);
 
 /// Rows read at once. Few, because each may hold as many bytes as a key may have, and the node does nothing else meanwhile.
 const STEP: usize = 16;
@@ -76,16 +72,16 @@ struct Position {
 }
 
 impl Position {
-    fn beginning(node: &Local) -> Position {
-        Position { space: Space::Data, after: Bytes::new(), rows: 0, of: rows_of(node) }
+    fn beginning(replica: &LocalReplica) -> Position {
+        Position { space: Space::Data, after: Bytes::new(), rows: 0, of: rows_of(replica) }
     }
 
     /// Where the last run was. A damaged note costs a scrub from the beginning and nothing else.
-    fn noted(node: &Local) -> Result<Position, StoreError> {
+    fn noted(replica: &LocalReplica) -> Result<Position, StoreError> {
         let row = Bytes::from_static(rows::SCRUB);
-        let sealed = node.disk().get(Space::Meta, &row)?;
+        let sealed = replica.disk.get(Space::Meta, &row)?;
         let note = sealed.and_then(|sealed| meta::open(&row, &sealed).ok());
-        Ok(note.and_then(Position::read).unwrap_or_else(|| Position::beginning(node)))
+        Ok(note.and_then(Position::read).unwrap_or_else(|| Position::beginning(replica)))
     }
 
     fn read(mut note: Bytes) -> Option<Position> {
@@ -98,46 +94,46 @@ impl Position {
         Some(Position { space, after: note, rows, of })
     }
 
-    fn note(&self, node: &Local) {
+    fn note(&self, replica: &LocalReplica) {
         let mut note = BytesMut::with_capacity(17 + self.after.len());
         note.put_u8(u8::from(self.space == Space::Hints));
         note.put_u64(self.rows);
         note.put_u64(self.of);
         note.put_slice(&self.after);
         let write = meta::write(Bytes::from_static(rows::SCRUB), &note);
-        drop(node.disk().write(vec![write], Ack::Written));
+        drop(replica.disk.write(vec![write], Ack::Written));
     }
 }
 
 /// Reads everything, again and again, each time over this period. For ever.
-pub(crate) async fn watch(node: Arc<Node>, period: Duration) {
-    let Ok(mut position) = Position::noted(&node) else { return };
-    let mut noted_at = node.clock().now();
+pub(crate) async fn watch(repair: Arc<Repair>, period: Duration) {
+    let Ok(mut position) = Position::noted(&repair.replica) else { return };
+    let mut noted_at = repair.clock.now();
     let mut pause = FIRST_PAUSE;
     loop {
-        node.scrubbed().rows.store(position.rows, Ordering::Relaxed);
-        node.scrubbed().of.store(position.of, Ordering::Relaxed);
+        repair.scrubbed.rows.store(position.rows, Ordering::Relaxed);
+        repair.scrubbed.of.store(position.of, Ordering::Relaxed);
         tokio::time::sleep(pause).await;
-        let began = node.clock().now();
-        let Ok(complete) = step(&node, &mut position) else {
+        let began = repair.clock.now();
+        let Ok(complete) = step(&repair.replica, &mut position) else {
             return; // the storage has failed, the node stops
         };
-        let ended = node.clock().now();
+        let ended = repair.clock.now();
         if complete {
-            node.scrubbed().scrubs.fetch_add(1, Ordering::Relaxed);
-            position = Position::beginning(&node);
+            repair.scrubbed.scrubs.fetch_add(1, Ordering::Relaxed);
+            position = Position::beginning(&repair.replica);
         }
         if complete || ended - noted_at >= NOTE_EVERY {
-            position.note(&node);
+            position.note(&repair.replica);
             noted_at = ended;
         }
-        pause = pause_after(ended - began, period, rows_of(&node));
+        pause = pause_after(ended - began, period, rows_of(&repair.replica));
     }
 }
 
 /// About how many rows are to be read.
-fn rows_of(node: &Local) -> u64 {
-    node.disk().rows(Space::Data) + node.disk().rows(Space::Hints)
+fn rows_of(replica: &LocalReplica) -> u64 {
+    replica.disk.rows(Space::Data) + replica.disk.rows(Space::Hints)
 }
 
 /// How long to wait after a step that took so long, in a scrub of so many rows.
@@ -147,11 +143,11 @@ fn pause_after(step: Duration, period: Duration, rows: u64) -> Duration {
 }
 
 /// Reads some rows. Whether they were the last.
-fn step(node: &Local, position: &mut Position) -> Result<bool, StoreError> {
+fn step(replica: &LocalReplica, position: &mut Position) -> Result<bool, StoreError> {
     let read = match position.space {
-        Space::Hints => read_hints(node, &position.after)?,
+        Space::Hints => read_hints(replica, &position.after)?,
         Space::Data | Space::Meta | Space::Digests | Space::Quarantine => {
-            read_records(node, &position.after)?
+            read_records(replica, &position.after)?
         }
     };
     position.rows += read.rows;
@@ -177,10 +173,10 @@ struct Step {
 
 /// Some records with what is said of them: each record must be what was written, what is said of it must fit, and of what
 /// something is said there must be a record.
-fn read_records(node: &Local, after: &Bytes) -> Result<Step, StoreError> {
+fn read_records(replica: &LocalReplica, after: &Bytes) -> Result<Step, StoreError> {
     let after = (!after.is_empty()).then_some(&after[..]);
-    let records = node.disk().scan(Space::Data, b"", after, STEP)?;
-    let said = node.disk().scan(Space::Digests, b"", after, STEP)?;
+    let records = replica.disk.scan(Space::Data, b"", after, STEP)?;
+    let said = replica.disk.scan(Space::Digests, b"", after, STEP)?;
     let full = [&records, &said].into_iter().filter(|page| page.len() == STEP);
     let last = full.filter_map(|page| page.last()).map(|(row, _)| row.clone()).min();
     let in_reach = |row: &Bytes| last.as_ref().is_none_or(|last| row <= last);
@@ -189,17 +185,17 @@ fn read_records(node: &Local, after: &Bytes) -> Result<Step, StoreError> {
         rows += 1;
         match Own::of(row, Some(value.clone())).record() {
             // looks again: a write that is only queued may have taken its place
-            None => drop(replica::read(node, row)?),
-            Some(record) => check_said(node, row, value, &record)?,
+            None => drop(replica::read(replica, row)?),
+            Some(record) => check_said(replica, row, value, &record)?,
         }
     }
     for (row, _) in said.iter().filter(|(row, _)| in_reach(row)) {
         let missing = records.binary_search_by(|(record, _)| record.cmp(row)).is_err();
         if missing
-            && node.disk().get(Space::Data, row)?.is_none()
-            && node.disk().get(Space::Digests, row)?.is_some()
+            && replica.disk.get(Space::Data, row)?.is_none()
+            && replica.disk.get(Space::Digests, row)?.is_some()
         {
-            replica::set_aside(node, row, Bytes::new())?; // it was written, and it is gone
+            replica::set_aside(replica, row, Bytes::new())?; // it was written, and it is gone
         }
     }
     Ok(Step { rows, last })
@@ -207,28 +203,33 @@ fn read_records(node: &Local, after: &Bytes) -> Result<Step, StoreError> {
 
 /// What is said of a record is said anew if it does not fit: comparisons would find a difference where there is none, or
 /// none where there is one.
-fn check_said(node: &Local, row: &Bytes, value: &Bytes, record: &Record) -> Result<(), StoreError> {
-    let trees = &node.repair().trees;
+fn check_said(
+    replica: &LocalReplica,
+    row: &Bytes,
+    value: &Bytes,
+    record: &Record,
+) -> Result<(), StoreError> {
+    let trees = &replica.trees;
     let said = trees.summary(row)?;
     let right = record.summary();
-    let is_current = || node.disk().get(Space::Data, row).map(|now| now.as_ref() == Some(value));
+    let is_current = || replica.disk.get(Space::Data, row).map(|now| now.as_ref() == Some(value));
     if said != Some(right) && is_current()? {
-        node.count_corrupt();
+        replica.count_corrupt();
         tracing::warn!(row = %row.escape_ascii(), "what was said of a record was wrong; it is said anew");
         trees.update(row, said, Some(right));
-        drop(node.disk().write(vec![right.write(row)], Ack::Written));
+        drop(replica.disk.write(vec![right.write(row)], Ack::Written));
     }
     Ok(())
 }
 
 /// Some hints. A damaged one is dropped.
-fn read_hints(node: &Local, after: &Bytes) -> Result<Step, StoreError> {
+fn read_hints(replica: &LocalReplica, after: &Bytes) -> Result<Step, StoreError> {
     let after = (!after.is_empty()).then_some(&after[..]);
-    let hints = node.disk().scan(Space::Hints, b"", after, STEP)?;
+    let hints = replica.disk.scan(Space::Hints, b"", after, STEP)?;
     for (row, value) in &hints {
         if let Own::Corrupt = Own::of(row, Some(value.clone())) {
-            node.count_corrupt();
-            node.hints().forget(row, value)?;
+            replica.count_corrupt();
+            replica.hints.forget(row, value)?;
         }
     }
     let last = hints.last().filter(|_| hints.len() == STEP).map(|(row, _)| row.clone());

@@ -7,16 +7,16 @@
 //!
 //! Changes of other partitions refuse nothing: a plan is as old as the last change of its own partition allows.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use atoll_ring::{Epoch, MemberState, NodeId, Partition};
 use atoll_wire::{BucketId, ErrorCode, Failure};
 use tokio::time::Instant;
 
 use crate::{
-    membership::catch_up,
-    node::{Local, Node},
-    testing::mutation::{self, Mutation},
+    cluster::{Cluster, catch_up},
+    mutation::{self, Mutation},
+    replica::LocalReplica,
 };
 
 /// The longest that a request waits for this node to learn a view that others have. Longer than a view takes to come, and
@@ -25,23 +25,31 @@ const CATCH_UP_LIMIT: Duration = Duration::from_millis(500);
 
 /// Refuses what another node has planned before the partition last changed. Only a client may leave the epoch out: whoever
 /// asks a replica has planned.
-pub(crate) fn of_others(node: &Local, partition: Partition, planned: Epoch) -> Result<(), Failure> {
+pub(crate) fn of_others(
+    cluster: &Cluster,
+    partition: Partition,
+    planned: Epoch,
+) -> Result<(), Failure> {
     match mutation::is_on(Mutation::SkipFence) {
         true => Ok(()),
-        false => check(node, partition, planned),
+        false => check(cluster, partition, planned),
     }
 }
 
 /// Refuses what this node itself has planned before the partition last changed.
-pub(crate) fn of_own(node: &Local, partition: Partition, planned: Epoch) -> Result<(), Failure> {
+pub(crate) fn of_own(
+    cluster: &Cluster,
+    partition: Partition,
+    planned: Epoch,
+) -> Result<(), Failure> {
     match mutation::is_on(Mutation::SkipFence) || mutation::is_on(Mutation::FenceOthersOnly) {
         true => Ok(()),
-        false => check(node, partition, planned),
+        false => check(cluster, partition, planned),
     }
 }
 
-fn check(node: &Local, partition: Partition, planned: Epoch) -> Result<(), Failure> {
-    let changed = node.view().last_changed(partition);
+fn check(cluster: &Cluster, partition: Partition, planned: Epoch) -> Result<(), Failure> {
+    let changed = cluster.view().last_changed(partition);
     if planned >= changed {
         return Ok(());
     }
@@ -52,42 +60,44 @@ fn check(node: &Local, partition: Partition, planned: Epoch) -> Result<(), Failu
 
 /// Refuses what was planned with a view that this node does not know yet. Only strong keys need that: a node that begins to own them drops what it had
 /// before, in the commit of the view, and may not drop what it has acknowledged under that view.
-pub(crate) fn not_ahead(node: &Local, planned: Epoch) -> Result<(), Failure> {
-    let epoch = node.view().epoch();
+pub(crate) fn not_ahead(cluster: &Cluster, planned: Epoch) -> Result<(), Failure> {
+    let epoch = cluster.view().epoch();
     match planned <= epoch || mutation::is_on(Mutation::SkipFence) {
         true => Ok(()),
-        false => Err(stale(format!("planned at epoch {planned}, and {} knows {epoch}", node.id()))),
+        false => {
+            Err(stale(format!("planned at epoch {planned}, and {} knows {epoch}", cluster.id)))
+        }
     }
 }
 
 /// Whether this node keeps a bucket's keys of the partition, as it knows now: in the old owner set, or in the new one.
-pub(crate) fn keeps(node: &Local, partition: Partition, bucket: BucketId) -> bool {
-    keeps_as(node, node.id(), partition, bucket)
+pub(crate) fn keeps(replica: &LocalReplica, partition: Partition, bucket: BucketId) -> bool {
+    keeps_as(replica, replica.cluster.id, partition, bucket)
 }
 
 /// Whether another node does: it is among the first owners, so many of them as the bucket has copies.
 pub(crate) fn keeps_as(
-    node: &Local,
+    replica: &LocalReplica,
     owner: NodeId,
     partition: Partition,
     bucket: BucketId,
 ) -> bool {
-    let copies = node.buckets().copies(bucket);
-    node.view().owners(partition).first(copies).contains(owner)
+    let copies = replica.buckets.copies(bucket);
+    replica.cluster.view().owners(partition).first(copies).contains(owner)
 }
 
 /// Refuses what only an owner may do. Whoever has sent it knows another view; which of the two is the newer one, the epochs
 /// beside request and reply tell.
 pub(crate) fn owners_only(
-    node: &Local,
+    replica: &LocalReplica,
     partition: Partition,
     bucket: BucketId,
 ) -> Result<(), Failure> {
-    match keeps(node, partition, bucket) || mutation::is_on(Mutation::SkipFence) {
+    match keeps(replica, partition, bucket) || mutation::is_on(Mutation::SkipFence) {
         true => Ok(()),
         false => {
-            let (me, epoch) = (node.id(), node.view().epoch());
-            let copies = node.buckets().copies(bucket);
+            let (me, epoch) = (replica.cluster.id, replica.cluster.view().epoch());
+            let copies = replica.buckets.copies(bucket);
             Err(stale(format!(
                 "{me} is none of the first {copies} owners of partition {partition} at epoch {epoch}"
             )))
@@ -97,16 +107,16 @@ pub(crate) fn owners_only(
 
 /// Refuses to stand in for a node that is no owner. If whoever asks knows a newer view than we do it may be right.
 pub(crate) fn owned_by(
-    node: &Local,
+    replica: &LocalReplica,
     owner: NodeId,
     partition: Partition,
     bucket: BucketId,
     planned: Epoch,
 ) -> Result<(), Failure> {
-    let epoch = node.view().epoch();
+    let epoch = replica.cluster.view().epoch();
     let detail =
         format!("{owner} does not own the key, of partition {partition}, at epoch {epoch}");
-    match keeps_as(node, owner, partition, bucket) {
+    match keeps_as(replica, owner, partition, bucket) {
         true => Ok(()),
         false if planned > epoch => Err(stale(detail)),
         false => Err(Failure::refused(ErrorCode::Malformed, detail)),
@@ -115,26 +125,26 @@ pub(crate) fn owned_by(
 
 /// Refuses to keep anything for others on a node that leaves: it has said, or is about to say, that it keeps nothing, and is
 /// let go for that.
-pub(crate) fn stays(node: &Local) -> Result<(), Failure> {
-    let view = node.view();
-    match view.member(node.id()).map(|member| member.state) {
+pub(crate) fn stays(cluster: &Cluster) -> Result<(), Failure> {
+    let view = cluster.view();
+    match view.member(cluster.id).map(|member| member.state) {
         Some(MemberState::Active | MemberState::Joining) => Ok(()),
         Some(MemberState::Leaving | MemberState::Dead) | None => {
-            Err(stale(format!("{} leaves the ring at epoch {}", node.id(), view.epoch())))
+            Err(stale(format!("{} leaves the ring at epoch {}", cluster.id, view.epoch())))
         }
     }
 }
 
 /// A peer speaks of a view that is newer than ours: waits until we have it, but never for long and not past the deadline.
-pub(crate) async fn catch_up(node: &Arc<Node>, peer: NodeId, epoch: Epoch, deadline: Instant) {
-    node.heard_epoch(peer, epoch);
-    wait_for(node, epoch, deadline).await;
+pub(crate) async fn catch_up(cluster: &Cluster, peer: NodeId, epoch: Epoch, deadline: Instant) {
+    cluster.heard_epoch(peer, epoch);
+    wait_for(cluster, epoch, deadline).await;
 }
 
 /// The same, if somebody else has to say who knows that view.
-pub(crate) async fn wait_for(node: &Arc<Node>, epoch: Epoch, deadline: Instant) {
-    let limit = deadline.min(node.clock().now() + CATCH_UP_LIMIT);
-    catch_up::reached(node, epoch, limit).await;
+pub(crate) async fn wait_for(cluster: &Cluster, epoch: Epoch, deadline: Instant) {
+    let limit = deadline.min(cluster.clock.now() + CATCH_UP_LIMIT);
+    catch_up::reached(cluster, epoch, limit).await;
 }
 
 fn stale(detail: String) -> Failure {

@@ -19,8 +19,8 @@ use atoll_ring::Partition;
 use atoll_wire::Ack;
 
 use crate::{
+    mutation::{self, Mutation},
     storage::{Space, StoreError, Write, commit::Disk, meta, rows},
-    testing::mutation::{self, Mutation},
 };
 
 /// Counters taken per fsync. A crash skips what is left of a block, which costs nothing: counters have 64 bits.

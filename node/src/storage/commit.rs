@@ -35,10 +35,8 @@ use super::{
     meta, rows,
 };
 use crate::{
-    testing::{
-        mutation::{self, Mutation},
-        short_paths,
-    },
+    mutation::{self, Mutation},
+    short_paths,
     threads::Scope,
 };
 

@@ -21,10 +21,7 @@ use std::{
 
 use atoll_wire::{ErrorCode, Failure};
 
-use crate::{
-    node::Node,
-    storage::{Room, commit::Disk},
-};
+use crate::storage::{Room, commit::Disk};
 
 /// How often a node looks at its disk. Space that others take or free is noticed so late.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -155,12 +152,12 @@ impl DiskSpace {
 }
 
 /// Looks for ever.
-pub(crate) async fn watch(node: Arc<Node>) {
+pub(crate) async fn watch(space: Arc<DiskSpace>) {
     for look in 1u64.. {
         tokio::time::sleep(LOOK_EVERY).await;
-        node.disk_space().look();
+        space.look();
         if look.is_multiple_of(RECLAIM_EVERY) {
-            node.disk_space().reclaim();
+            space.reclaim();
         }
     }
 }

@@ -27,13 +27,17 @@ use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::{sync::oneshot, time::Instant};
 
-use super::{Kept, Reports, homes::Waiting, owner};
+use super::{Reports, Strong, homes::Waiting};
 use crate::{
-    coordinate::{HOP_LIMIT, Place, trace::Traced},
-    node::{Due, Local, Node},
-    replica::fence,
+    cluster::Cluster,
+    mutation::{self, Mutation},
+    replica::{
+        LocalReplica, fence,
+        place::Place,
+        strong::{Kept, owner},
+    },
+    request::{Due, HOP_LIMIT, trace::Traced},
     storage::{commit::Ticket, summary::Summary},
-    testing::mutation::{self, Mutation},
 };
 
 /// The first pause of a home whose ballot was refused, and the longest.
@@ -66,15 +70,15 @@ struct Name {
 /// # Errors
 /// Whatever stands in the way; its effect is [`Effect::NotApplied`] only if nothing was sent to anybody.
 pub(super) async fn decide(
-    node: &Arc<Node>,
+    strong: &Arc<Strong>,
     place: &Place,
     wish: Option<Wish>,
     due: Due,
 ) -> Result<Decided, Failure> {
     let name = Name { bucket: place.bucket, key: place.key.clone(), row: place.row.clone() };
     let (answer, answered) = oneshot::channel();
-    if node.homes().enter(&name.row, Waiting { wish, due, answer }) {
-        node.spawn_in(place.scope(), work(node.clone(), name));
+    if strong.homes.enter(&name.row, Waiting { wish, due, answer }) {
+        strong.tasks.spawn_in(place.scope(), work(strong.clone(), name));
     }
     // a round may last longer than this request has time; if not, it knows better whether anything was sent
     match tokio::time::timeout_at(due.deadline + GRACE, answered).await {
@@ -87,37 +91,37 @@ pub(super) async fn decide(
 
 /// Ends whatever was begun with a key, if this node may: an owner has promised this ballot, and so does not take over the newest record,
 /// which is older.
-pub(crate) fn settle(node: &Arc<Node>, bucket: BucketId, key: Bytes, promised: Ballot) {
-    let Ok(place) = Place::of(node, bucket, key) else { return };
-    if fitness(node, &place).is_err() {
+pub(crate) fn settle(strong: &Arc<Strong>, bucket: BucketId, key: Bytes, promised: Ballot) {
+    let Ok(place) = Place::of(&strong.replica, bucket, key) else { return };
+    if fitness(&strong.replica, &place).is_err() {
         return;
     }
     let due =
-        Due { deadline: node.clock().now() + HOP_LIMIT, operation: 0, bucket, traced: Traced::No };
-    let waiting = node.clone();
-    node.spawn_in(place.scope(), async move {
-        waiting.homes().begin_above(&place.row, promised);
+        Due { deadline: strong.clock.now() + HOP_LIMIT, operation: 0, bucket, traced: Traced::No };
+    let waiting = strong.clone();
+    strong.tasks.spawn_in(place.scope(), async move {
+        waiting.homes.begin_above(&place.row, promised);
         drop(decide(&waiting, &place, None, due).await);
     });
 }
 
 /// Whether this node can be the home of a key.
-pub(super) fn fitness(node: &Local, place: &Place) -> Result<(), Failure> {
-    fence::owners_only(node, place.partition, place.bucket)?;
-    if !owner::may_vote(node, &place.row, None) {
-        return Err(owner::in_doubt(node));
+pub(super) fn fitness(replica: &LocalReplica, place: &Place) -> Result<(), Failure> {
+    fence::owners_only(replica, place.partition, place.bucket)?;
+    if !owner::may_vote(replica, &place.row, None) {
+        return Err(owner::in_doubt(&replica.cluster));
     }
-    node.takes_change(true) // whoever wants to add something was refused before
+    replica.takes_change(true) // whoever wants to add something was refused before
 }
 
 /// Round after round, until nobody waits.
-async fn work(node: Arc<Node>, name: Name) {
+async fn work(strong: Arc<Strong>, name: Name) {
     loop {
-        let batch = node.homes().next(&name.row);
+        let batch = strong.homes.next(&name.row);
         if batch.is_empty() {
             return;
         }
-        Box::pin(Round::new(&node, &name, batch).run()).await;
+        Box::pin(Round::new(&strong, &name, batch).run()).await;
     }
 }
 
@@ -139,7 +143,7 @@ type Turn = (Kept, Vec<Option<Result<Came, Unanswerable>>>, Ticket);
 
 /// One round.
 struct Round<'a> {
-    node: &'a Arc<Node>,
+    strong: &'a Arc<Strong>,
     name: &'a Name,
     batch: Vec<Waiting>,
     began: Instant,
@@ -149,16 +153,16 @@ struct Round<'a> {
 }
 
 impl<'a> Round<'a> {
-    fn new(node: &'a Arc<Node>, name: &'a Name, batch: Vec<Waiting>) -> Self {
-        let began = node.clock().now();
-        Round { node, name, batch, began, round_trips: 0, is_sent: false }
+    fn new(strong: &'a Arc<Strong>, name: &'a Name, batch: Vec<Waiting>) -> Self {
+        let began = strong.clock.now();
+        Round { strong, name, batch, began, round_trips: 0, is_sent: false }
     }
 
     async fn run(mut self) {
         let mut pause = PAUSE;
         loop {
             let outcome = self.attempt().await;
-            let now = self.node.clock().now();
+            let now = self.strong.clock.now();
             match outcome {
                 Ok((all, decided)) => {
                     for (waiting, came) in self.batch.into_iter().zip(all) {
@@ -176,7 +180,7 @@ impl<'a> Round<'a> {
                 Err(Stop::Again) => {}
             }
             // homes that refuse each other shall not come back together
-            let apart = pause * (2 + self.node.id().0 % 3) / 2;
+            let apart = pause * (2 + self.strong.cluster.id.0 % 3) / 2;
             self.end_the_late(now + apart);
             if self.batch.is_empty() {
                 return;
@@ -209,7 +213,7 @@ impl<'a> Round<'a> {
         let first = self.batch[0].due;
         let latest = self.batch.iter().map(|waiting| waiting.due.deadline).max();
         let traced = if self.batch.len() == 1 { first.traced } else { Traced::No };
-        let limit = self.node.clock().now() + HOP_LIMIT;
+        let limit = self.strong.clock.now() + HOP_LIMIT;
         Due { deadline: latest.unwrap_or(first.deadline).min(limit), traced, ..first }
     }
 
@@ -217,35 +221,40 @@ impl<'a> Round<'a> {
     async fn attempt(
         &mut self,
     ) -> Result<(Vec<Option<Result<Came, Unanswerable>>>, Decided), Stop> {
-        let (node, name) = (self.node, self.name);
-        let place = Place::of(node, name.bucket, name.key.clone())?;
-        fitness(node, &place)?;
+        let (strong, name) = (self.strong, self.name);
+        let place = Place::of(&strong.replica, name.bucket, name.key.clone())?;
+        fitness(&strong.replica, &place)?;
         let era = place.view.last_changed(place.partition);
         let (due, was_sent) = (self.due(), self.is_sent);
         let mut reports = Reports::of(&place, self.began);
         self.can_be_won(&place, &mut reports)?;
-        let (summary, own) = owner::vote(node, &name.row)?;
-        let refused_by = node.homes().with(&name.row, |key| key.refused_by);
-        let (ballot, base, own) =
-            match Home::plan(&own, refused_by, era, node.id(), node.start_id()) {
-                // nobody else has run since the copy was read
-                Plan::GoOn(ballot) => (ballot, own.record().clone(), Some((summary, own))),
-                Plan::Prepare(ballot) if mutation::is_on(Mutation::NoPrepare) => {
-                    drop(owner::promise(node, &name.row, ballot)?);
-                    (ballot, own.record().clone(), None)
-                }
-                Plan::Prepare(ballot) => {
-                    (ballot, self.prepare(&place, &own, ballot, due, &mut reports).await?, None)
-                }
-            };
+        let (summary, own) = owner::vote(&strong.replica, &name.row)?;
+        let refused_by = strong.homes.with(&name.row, |key| key.refused_by);
+        let (ballot, base, own) = match Home::plan(
+            &own,
+            refused_by,
+            era,
+            strong.cluster.id,
+            strong.replica.lifecycle.start_id(),
+        ) {
+            // nobody else has run since the copy was read
+            Plan::GoOn(ballot) => (ballot, own.record().clone(), Some((summary, own))),
+            Plan::Prepare(ballot) if mutation::is_on(Mutation::NoPrepare) => {
+                drop(owner::promise(&strong.replica, &name.row, ballot)?);
+                (ballot, own.record().clone(), None)
+            }
+            Plan::Prepare(ballot) => {
+                (ballot, self.prepare(&place, &own, ballot, due, &mut reports).await?, None)
+            }
+        };
         let (record, all, on_disk) = self.take_turn(&place, era, ballot, &base, own)?;
-        node.note(due, Deed::Queued);
+        strong.traces.note(due, Deed::Queued);
         self.round_trips += 1;
         let state = Bytes::from(record.0.encode());
         let accept =
             |_: NodeId| Request::Replicate(Replicate::durably(name.key.clone(), state.clone()));
-        let mut votes = Votes::ask(node, &place, due, &mut reports, accept);
-        let me = node.id();
+        let mut votes = Votes::ask(strong, &place, due, &mut reports, accept);
+        let me = strong.cluster.id;
         votes.steps.push(Box::pin(async move {
             let kept = on_disk.done().await.is_ok();
             (me, if kept { Vote::Accepted } else { Vote::Refused(Outcome::Refused) })
@@ -265,9 +274,9 @@ impl<'a> Round<'a> {
             return Err(self.lost(&reports));
         }
         if !has_voted {
-            reports.note(me, Outcome::Pending, node.clock().now()); // the others were faster than our disk
+            reports.note(me, Outcome::Pending, strong.clock.now()); // the others were faster than our disk
         }
-        node.note(due, Deed::Decided);
+        strong.traces.note(due, Deed::Decided);
         let agreed = Agreement {
             revision: record.revision(),
             before: None,
@@ -275,8 +284,8 @@ impl<'a> Round<'a> {
             ballot,
             round_trips: self.round_trips,
         };
-        let receipt = receipt(node, &place, reports, agreed);
-        finish(votes.steps, node, &place, due);
+        let receipt = receipt(&strong.cluster, &place, reports, agreed);
+        finish(votes.steps, &strong.cluster, &place, due);
         Ok((all, Decided { came: None, was_sent, receipt }))
     }
 
@@ -284,9 +293,11 @@ impl<'a> Round<'a> {
     fn can_be_won(&self, place: &Place, reports: &mut Reports) -> Result<(), Stop> {
         let owners = place.owners(place.bucket_n());
         let mut majority = super::majority(owners);
-        let now = self.node.clock().now();
+        let now = self.strong.clock.now();
         for owner in owners.all() {
-            if owner != self.node.id() && self.node.failure_detector().is_down(owner) {
+            if owner != self.strong.cluster.id
+                && self.strong.cluster.failure_detector.is_down(owner)
+            {
                 majority.refuse(owner);
                 reports.note(owner, Outcome::Down, now);
             }
@@ -306,12 +317,12 @@ impl<'a> Round<'a> {
         due: Due,
         reports: &mut Reports,
     ) -> Result<Kept, Stop> {
-        let (node, name) = (self.node, self.name);
+        let (strong, name) = (self.strong, self.name);
         let own = own.record().clone();
-        let on_disk = match owner::promise(node, &name.row, ballot)? {
+        let on_disk = match owner::promise(&strong.replica, &name.row, ballot)? {
             Ok(on_disk) => on_disk,
             Err(promised) => {
-                node.homes().outbid(&name.row, promised);
+                strong.homes.outbid(&name.row, promised);
                 return Err(Stop::Again);
             }
         };
@@ -327,8 +338,8 @@ impl<'a> Round<'a> {
                 ballot: Some(ballot),
             })
         };
-        let mut votes = Votes::ask(node, place, due, reports, fetch);
-        let (me, ours) = (node.id(), own.clone());
+        let mut votes = Votes::ask(strong, place, due, reports, fetch);
+        let (me, ours) = (strong.cluster.id, own.clone());
         votes.steps.push(Box::pin(async move {
             let kept = on_disk.done().await.is_ok();
             (me, if kept { Vote::Promised(Some(ours)) } else { Vote::Refused(Outcome::Refused) })
@@ -357,14 +368,14 @@ impl<'a> Round<'a> {
         base: &Kept,
         own: Option<(Option<Summary>, Acceptor<Kept>)>,
     ) -> Result<Turn, Stop> {
-        let (node, row) = (self.node, &self.name.row);
-        if node.view().last_changed(place.partition) != era {
+        let (strong, row) = (self.strong, &self.name.row);
+        if strong.cluster.view().last_changed(place.partition) != era {
             return Err(Stop::Again);
         }
-        fitness(node, place)?;
+        fitness(&strong.replica, place)?;
         let (summary, mut own) = match own {
             Some(own) => own,
-            None => owner::vote(node, row)?,
+            None => owner::vote(&strong.replica, row)?,
         };
         if own.promised() != ballot && !mutation::is_on(Mutation::IgnoreOwnPromise) {
             return Err(Stop::Again);
@@ -372,21 +383,21 @@ impl<'a> Round<'a> {
         let base = base.record()?;
         let wishes: Vec<Wish> =
             self.batch.iter().filter_map(|waiting| waiting.wish.clone()).collect();
-        let heard = node.steps().heard();
+        let heard = strong.replica.steps.heard();
         let (record, came) =
-            node.homes().with(row, |key| key.home.next(ballot, &base, &wishes, heard));
-        node.steps().hear(record.stamp.step);
+            strong.homes.with(row, |key| key.home.next(ballot, &base, &wishes, heard));
+        strong.replica.steps.hear(record.stamp.step);
         let kept = Kept::of(&record);
-        let accepted = owner::accept_own(node, row, summary, &mut own, &kept);
+        let accepted = owner::accept_own(&strong.replica, row, summary, &mut own, &kept);
         let on_disk = match accepted {
             Ok(on_disk) => on_disk,
             Err(failure) => {
-                node.homes().with(row, |key| key.home = Home::default()); // it remembers what is nowhere
+                strong.homes.with(row, |key| key.home = Home::default()); // it remembers what is nowhere
                 return Err(Stop::For(failure));
             }
         };
         if base.intent().is_some() && record.intent().is_none() {
-            node.homes().with(row, |key| key.freed.notify_waiters());
+            strong.homes.with(row, |key| key.freed.notify_waiters());
         }
         self.is_sent = true;
         let mut came = came.into_iter();
@@ -406,7 +417,7 @@ impl<'a> Round<'a> {
         reports: &mut Reports,
     ) -> Result<(NodeId, Vote), Stop> {
         let next = tokio::time::timeout_at(due.deadline, steps.next()).await;
-        if place.is_stale(self.node) {
+        if place.is_stale(&self.strong.cluster) {
             return Err(Stop::Again);
         }
         let Ok(Some((owner, vote))) = next else {
@@ -417,7 +428,7 @@ impl<'a> Round<'a> {
             Vote::Accepted | Vote::Promised(_) => Outcome::Durable,
             Vote::Refused(outcome) => *outcome,
         };
-        reports.note(owner, outcome, self.node.clock().now());
+        reports.note(owner, outcome, self.strong.clock.now());
         Ok((owner, vote))
     }
 
@@ -444,7 +455,7 @@ struct Votes {
 
 impl Votes {
     fn ask(
-        node: &Arc<Node>,
+        strong: &Arc<Strong>,
         place: &Place,
         due: Due,
         reports: &mut Reports,
@@ -452,15 +463,15 @@ impl Votes {
     ) -> Votes {
         let owners = place.owners(place.bucket_n());
         let mut majority = super::majority(owners);
-        let (steps, now) = (FuturesUnordered::new(), node.clock().now());
-        for owner in owners.all().into_iter().filter(|owner| *owner != node.id()) {
-            if node.failure_detector().is_down(owner) {
+        let (steps, now) = (FuturesUnordered::new(), strong.clock.now());
+        for owner in owners.all().into_iter().filter(|owner| *owner != strong.cluster.id) {
+            if strong.cluster.failure_detector.is_down(owner) {
                 majority.refuse(owner);
                 continue;
             }
             reports.note(owner, Outcome::Pending, now);
-            node.note_with(due, Deed::Sent, owner);
-            steps.push(ask(node, owner, place, question(owner), due));
+            strong.traces.note_with(due, Deed::Sent, owner);
+            steps.push(ask(strong, owner, place, question(owner), due));
         }
         Votes { majority, steps }
     }
@@ -469,13 +480,13 @@ impl Votes {
 /// Hears the others too when enough have answered: if one has promised more the next ballot is above that.
 fn finish(
     mut steps: FuturesUnordered<Boxed<(NodeId, Vote)>>,
-    node: &Arc<Node>,
+    cluster: &Cluster,
     place: &Place,
     due: Due,
 ) {
     if !steps.is_empty() {
         let rest = async move { while steps.next().await.is_some() {} };
-        node.spawn_in(place.scope(), async move {
+        cluster.tasks.spawn_in(place.scope(), async move {
             drop(tokio::time::timeout_at(due.deadline, rest).await)
         });
     }
@@ -483,25 +494,25 @@ fn finish(
 
 /// Puts a question to an owner, and learns from how it answers.
 pub(super) fn ask(
-    node: &Arc<Node>,
+    strong: &Arc<Strong>,
     to: NodeId,
     place: &Place,
     request: Request,
     due: Due,
 ) -> Boxed<(NodeId, Vote)> {
-    let (node, row, bucket) = (node.clone(), place.row.clone(), place.bucket);
-    let (envelope, planned) = (place.envelope(&node, due), place.epoch());
-    let call = node.ask(to, envelope, request);
+    let (strong, row, bucket) = (strong.clone(), place.row.clone(), place.bucket);
+    let (envelope, planned) = (place.envelope(&strong.cluster, due), place.epoch());
+    let call = strong.cluster.ask(to, envelope, request);
     Box::pin(async move {
         let answer = call.await;
-        node.failure_detector().learn(to, &answer);
+        strong.cluster.failure_detector.learn(to, &answer);
         let outbid = |promised| {
-            node.homes().outbid(&row, promised);
+            strong.homes.outbid(&row, promised);
             Vote::Refused(Outcome::Refused)
         };
         let vote = match answer {
             Ok((_, Reply::Replicated(done))) => {
-                node.note_of_others(due, done.trace);
+                strong.traces.note_of_others(due, done.trace);
                 match done.promised {
                     Some(promised) => outbid(promised),
                     None if done.may_be_outdated => Vote::Refused(Outcome::InDoubt),
@@ -509,12 +520,12 @@ pub(super) fn ask(
                 }
             }
             Ok((_, Reply::Fetched(found))) => {
-                node.note_of_others(due, found.trace);
+                strong.traces.note_of_others(due, found.trace);
                 match (found.promised, found.doubt) {
                     (Some(promised), _) => outbid(promised),
                     (None, Doubt::No) if found.same => Vote::Promised(None),
                     (None, Doubt::No) if !found.known => Vote::Promised(Some(Kept::nothing())),
-                    (None, Doubt::No) => match node.decoded(bucket, &found.state) {
+                    (None, Doubt::No) => match strong.replica.decoded(bucket, &found.state) {
                         Some(state) => Vote::Promised(Some(Kept(state))),
                         None => Vote::Refused(Outcome::Corrupt),
                     },
@@ -523,7 +534,7 @@ pub(super) fn ask(
             }
             Ok((epoch, Reply::Failed(failure))) => {
                 if failure.code == ErrorCode::StaleView && epoch > planned {
-                    fence::catch_up(&node, to, epoch, due.deadline).await;
+                    fence::catch_up(&strong.cluster, to, epoch, due.deadline).await;
                 }
                 Vote::Refused(match failure.code {
                     ErrorCode::Corrupt => Outcome::InDoubt,
@@ -534,7 +545,7 @@ pub(super) fn ask(
             Ok(_) => Vote::Refused(Outcome::Corrupt),
             Err(_) => Vote::Refused(Outcome::Down),
         };
-        node.note_with(
+        strong.traces.note_with(
             due,
             if matches!(vote, Vote::Refused(_)) { Deed::Refused } else { Deed::Answered },
             to,
@@ -544,12 +555,17 @@ pub(super) fn ask(
 }
 
 /// What a request has come to, for whoever asked.
-pub(super) fn receipt(node: &Local, place: &Place, reports: Reports, agreed: Agreement) -> Receipt {
+pub(super) fn receipt(
+    cluster: &Cluster,
+    place: &Place,
+    reports: Reports,
+    agreed: Agreement,
+) -> Receipt {
     let n = place.bucket_n();
     let needed = n / 2 + 1;
     Receipt {
         epoch: place.epoch(),
-        coordinator: node.id().0,
+        coordinator: cluster.id.0,
         n,
         needed,
         owners_needed: needed,

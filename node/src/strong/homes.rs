@@ -11,7 +11,7 @@ use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
 
 use super::home::Decided;
-use crate::node::Due;
+use crate::request::Due;
 
 /// Requests in one round: as many operations as a record remembers. If the round is begun again, by whatever home, it finds them there.
 const ROUND_MAX: usize = Memory::WITH_RECORD;

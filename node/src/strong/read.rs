@@ -16,14 +16,17 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::Instant;
 
 use super::{
-    Kept, Reports, check_levels,
+    Reports, Strong, check_levels,
     home::{self, Vote},
-    owner, transact,
+    transact,
 };
 use crate::{
-    coordinate::{Place, SILENCE_SHARE},
-    node::{Due, Node},
-    testing::mutation::{self, Mutation},
+    mutation::{self, Mutation},
+    replica::{
+        place::Place,
+        strong::{Kept, owner},
+    },
+    request::{Due, SILENCE_SHARE},
 };
 
 /// How often a node reads by itself before it lets the home end what was begun.
@@ -33,16 +36,16 @@ const TRIES_MAX: u32 = 2;
 const PAUSE: Duration = Duration::from_millis(2);
 
 /// Reads a strong key.
-pub(crate) async fn get(node: &Arc<Node>, get: Get, due: Due) -> Result<Found, Failure> {
+pub(crate) async fn get(strong: &Arc<Strong>, get: Get, due: Due) -> Result<Found, Failure> {
     check_levels(&get.quorum)?;
-    let (began, mut round_trips) = (node.clock().now(), 0);
+    let (began, mut round_trips) = (strong.clock.now(), 0);
     loop {
-        let (read, record) = newest(node, get.key.clone(), due, began).await?;
+        let (read, record) = newest(strong, get.key.clone(), due, began).await?;
         round_trips += read.round_trips;
         let glance = record.glance();
         let (record, before) = match glance.is_held {
             false => (record, glance.before),
-            true => match transact::see_through(node, &read.place, record, due).await? {
+            true => match transact::see_through(strong, &read.place, record, due).await? {
                 Some(record) => {
                     let before = record.glance().before;
                     (record, before)
@@ -50,29 +53,29 @@ pub(crate) async fn get(node: &Arc<Node>, get: Get, due: Due) -> Result<Found, F
                 None => continue,
             },
         };
-        node.count_read();
+        strong.request_stats.count_read();
         return Ok(read.found(&record, before, round_trips));
     }
 }
 
 /// What the owners of a strong key have agreed on, whether a transaction holds it or not.
-pub(super) async fn agreed(node: &Arc<Node>, key: Bytes, due: Due) -> Result<Kept, Failure> {
-    let scope = node.scope_of(due.bucket, &key);
-    let (_, record) = scope.around(newest(node, key, due, node.clock().now())).await?;
+pub(super) async fn agreed(strong: &Arc<Strong>, key: Bytes, due: Due) -> Result<Kept, Failure> {
+    let scope = strong.cluster.scope_of(due.bucket, &key);
+    let (_, record) = scope.around(newest(strong, key, due, strong.clock.now())).await?;
     Ok(record)
 }
 
 /// Reads until a majority has the same.
 async fn newest(
-    node: &Arc<Node>,
+    strong: &Arc<Strong>,
     key: Bytes,
     due: Due,
     began: Instant,
 ) -> Result<(Read<'_>, Kept), Failure> {
     let mut round_trips = 0;
     for tries in 1.. {
-        let place = Place::of(node, due.bucket, key.clone())?;
-        let mut read = Read::start(node, place, due, began);
+        let place = Place::of(&strong.replica, due.bucket, key.clone())?;
+        let mut read = Read::start(strong, place, due, began);
         let record = read.run().await?;
         round_trips += read.round_trips;
         if let Some(record) = record {
@@ -80,10 +83,10 @@ async fn newest(
             return Ok((read, record));
         }
         if tries >= TRIES_MAX {
-            end_what_was_begun(node, &read.place, due).await;
+            end_what_was_begun(strong, &read.place, due).await;
         }
         let pause = PAUSE * (1 << tries.min(6));
-        if node.clock().now() + pause >= due.deadline {
+        if strong.clock.now() + pause >= due.deadline {
             break;
         }
         tokio::time::sleep(pause).await;
@@ -94,16 +97,19 @@ async fn newest(
 }
 
 /// Lets an owner go on from the newest record: nobody accepts it as it is any more.
-async fn end_what_was_begun(node: &Arc<Node>, place: &Place, due: Due) {
-    if home::fitness(node, place).is_ok() {
-        drop(home::decide(node, place, None, due).await);
+async fn end_what_was_begun(strong: &Arc<Strong>, place: &Place, due: Due) {
+    if home::fitness(&strong.replica, place).is_ok() {
+        drop(home::decide(strong, place, None, due).await);
         return;
     }
     // one that owns the key reads it, and then comes here
-    let owners =
-        place.owners(place.bucket_n()).all().into_iter().filter(|owner| *owner != node.id());
-    let up = owners.filter(|owner| !node.failure_detector().is_down(*owner));
-    if let Some(owner) = up.min_by_key(|owner| node.failure_detector().rank(*owner)) {
+    let owners = place
+        .owners(place.bucket_n())
+        .all()
+        .into_iter()
+        .filter(|owner| *owner != strong.cluster.id);
+    let up = owners.filter(|owner| !strong.cluster.failure_detector.is_down(*owner));
+    if let Some(owner) = up.min_by_key(|owner| strong.cluster.failure_detector.rank(*owner)) {
         let get = Get {
             key: place.key.clone(),
             session: None,
@@ -111,10 +117,10 @@ async fn end_what_was_begun(node: &Arc<Node>, place: &Place, due: Due) {
             repair: Default::default(),
             newer_than: None,
         };
-        let call = node.transport().call(
+        let call = strong.cluster.transport.call(
             owner,
             Lane::Request,
-            place.envelope(node, due),
+            place.envelope(&strong.cluster, due),
             Request::Get(get),
         );
         drop(tokio::time::timeout_at(due.deadline, call).await);
@@ -123,7 +129,7 @@ async fn end_what_was_begun(node: &Arc<Node>, place: &Place, due: Due) {
 
 /// One attempt.
 struct Read<'a> {
-    node: &'a Arc<Node>,
+    strong: &'a Arc<Strong>,
     place: Place,
     due: Due,
     reports: Reports,
@@ -137,17 +143,17 @@ struct Read<'a> {
 
 impl<'a> Read<'a> {
     /// Asks as many owners as are needed.
-    fn start(node: &'a Arc<Node>, place: Place, due: Due, began: Instant) -> Self {
+    fn start(strong: &'a Arc<Strong>, place: Place, due: Due, began: Instant) -> Self {
         let owners = place.owners(place.bucket_n());
         let mut order = owners.all();
-        let rank = |owner: &NodeId| node.failure_detector().rank(*owner);
-        order.sort_by_key(|owner| (*owner != node.id(), rank(owner)));
+        let rank = |owner: &NodeId| strong.cluster.failure_detector.rank(*owner);
+        order.sort_by_key(|owner| (*owner != strong.cluster.id, rank(owner)));
         let enough = match owners.sets().len() {
             1 => order.len() / 2 + 1,
             _ => order.len(),
         };
         let mut read = Read {
-            node,
+            strong,
             due,
             reports: Reports::of(&place, began),
             reading: Reading::among(owners, Kept::nothing()),
@@ -166,19 +172,20 @@ impl<'a> Read<'a> {
     /// Puts the question to one owner more. Whether there was one.
     fn ask_next(&mut self) -> bool {
         let Some(owner) = self.reserve.pop_front() else { return false };
-        self.reports.note(owner, Outcome::Pending, self.node.clock().now());
-        let step = if owner == self.node.id() { self.ask_ourselves() } else { self.fetch(owner) };
+        self.reports.note(owner, Outcome::Pending, self.strong.clock.now());
+        let step =
+            if owner == self.strong.cluster.id { self.ask_ourselves() } else { self.fetch(owner) };
         self.steps.push(step);
         true
     }
 
     /// The own copy counts when it is on the disk.
     fn ask_ourselves(&mut self) -> Boxed<(NodeId, Vote)> {
-        let (node, row, me) = (self.node, &self.place.row, self.node.id());
-        let own = owner::vote(node, row).ok().map(|(_, own)| own.record().clone());
-        node.note(self.due, Deed::OwnCopyRead);
+        let (strong, row, me) = (self.strong, &self.place.row, self.strong.cluster.id);
+        let own = owner::vote(&strong.replica, row).ok().map(|(_, own)| own.record().clone());
+        strong.traces.note(self.due, Deed::OwnCopyRead);
         self.own.clone_from(&own);
-        let settled = node.disk().settled();
+        let settled = strong.replica.disk.settled();
         Box::pin(async move {
             let vote = match (own, settled.done().await) {
                 (Some(own), Ok(())) => Vote::Promised(Some(own)),
@@ -198,15 +205,15 @@ impl<'a> Read<'a> {
             held,
             ballot: None,
         };
-        self.node.note_with(self.due, Deed::Sent, owner);
-        home::ask(self.node, owner, &self.place, Request::Fetch(fetch), self.due)
+        self.strong.traces.note_with(self.due, Deed::Sent, owner);
+        home::ask(self.strong, owner, &self.place, Request::Fetch(fetch), self.due)
     }
 
     /// The record that a majority has; none if it has to be read again.
     async fn run(&mut self) -> Result<Option<Kept>, Failure> {
-        let left = self.due.deadline.saturating_duration_since(self.node.clock().now());
-        let slow = self.node.hedge().begin().unwrap_or(left / SILENCE_SHARE);
-        let mut ask_more_at = self.node.clock().now() + slow.min(left / SILENCE_SHARE);
+        let left = self.due.deadline.saturating_duration_since(self.strong.clock.now());
+        let slow = self.strong.hedge.begin().unwrap_or(left / SILENCE_SHARE);
+        let mut ask_more_at = self.strong.clock.now() + slow.min(left / SILENCE_SHARE);
         loop {
             if self.steps.is_empty() && !self.ask_next() {
                 return Err(self.not_met(ErrorCode::ReadQuorumNotMet));
@@ -217,13 +224,13 @@ impl<'a> Read<'a> {
                     return Err(self.not_met(ErrorCode::DeadlinePassed));
                 }
                 () = tokio::time::sleep_until(ask_more_at), if !self.reserve.is_empty() => {
-                    self.node.note(self.due, Deed::Hedged);
+                    self.strong.traces.note(self.due, Deed::Hedged);
                     while self.ask_next() {}
                     ask_more_at = self.due.deadline;
                     continue;
                 }
             };
-            if self.place.is_stale(self.node) {
+            if self.place.is_stale(&self.strong.cluster) {
                 return Ok(None);
             }
             match self.count(next) {
@@ -243,10 +250,10 @@ impl<'a> Read<'a> {
             Vote::Promised(_) | Vote::Accepted => Outcome::Current,
             Vote::Refused(outcome) => *outcome,
         };
-        self.reports.note(owner, outcome, self.node.clock().now());
+        self.reports.note(owner, outcome, self.strong.clock.now());
         match vote {
             Vote::Promised(Some(record)) => {
-                self.node.steps().hear(record.stamp().step);
+                self.strong.replica.steps.hear(record.stamp().step);
                 self.reading.heard(owner, &record)
             }
             Vote::Promised(None) => match self.own.clone() {
@@ -271,22 +278,22 @@ impl<'a> Read<'a> {
             if self.reading.holds(owner) {
                 continue;
             }
-            self.reports.note(owner, Outcome::Behind, self.node.clock().now());
-            if owner == self.node.id() {
+            self.reports.note(owner, Outcome::Behind, self.strong.clock.now());
+            if owner == self.strong.cluster.id {
                 self.steps.push(self.accept_ourselves(record));
                 continue;
             }
             let (key, state) = (self.place.key.clone(), state.clone());
             let accept = Replicate::durably(key, state);
             let accept = Request::Replicate(accept);
-            self.steps.push(home::ask(self.node, owner, &self.place, accept, self.due));
+            self.steps.push(home::ask(self.strong, owner, &self.place, accept, self.due));
         }
     }
 
     fn accept_ourselves(&self, record: &Kept) -> Boxed<(NodeId, Vote)> {
-        let (node, me) = (self.node, self.node.id());
-        let taken = owner::accept(node, &self.place.row, record.clone(), Ack::Durable);
-        let counts = owner::may_vote(node, &self.place.row, None);
+        let (strong, me) = (self.strong, self.strong.cluster.id);
+        let taken = owner::accept(&strong.replica, &self.place.row, record.clone(), Ack::Durable);
+        let counts = owner::may_vote(&strong.replica, &self.place.row, None);
         Box::pin(async move {
             let is_kept = match taken {
                 Ok(owner::Taken::In(on_disk)) => on_disk.done().await.is_ok(),
@@ -320,10 +327,10 @@ impl<'a> Read<'a> {
         let (ballot, revision) = (record.stamp().ballot, record.revision());
         let before = Some(before);
         let agreed = Agreement { revision, before, sum: None, ballot, round_trips };
-        let mut receipt = home::receipt(self.node, &self.place, self.reports, agreed);
+        let mut receipt = home::receipt(&self.strong.cluster, &self.place, self.reports, agreed);
         receipt.durable_needed = 0;
         Found {
-            context: self.node.steps().seal(self.node),
+            context: self.strong.replica.steps.seal(&self.strong.cluster),
             receipt,
             reading: record.0.read(0).encode().into(),
         }

@@ -24,11 +24,16 @@ use futures_util::{
 };
 use tokio::time::timeout_at;
 
-use super::{Kept, home, is_strong, owner, read, steps::Steps, write};
+use super::{Strong, home, read, write};
 use crate::{
-    coordinate::{HOP_LIMIT, Place, trace::Traced},
-    node::{Due, Node, failed},
-    testing::mutation::{self, Mutation},
+    cluster::Cluster,
+    mutation::{self, Mutation},
+    replica::{
+        LocalReplica,
+        place::Place,
+        strong::{Kept, is_strong, owner, steps::Steps},
+    },
+    request::{Due, HOP_LIMIT, failed, trace::Traced},
     threads::Scope,
 };
 
@@ -53,53 +58,57 @@ struct Transaction {
 }
 
 /// Changes several keys, all or none.
-pub(crate) async fn transact(node: Arc<Node>, asked: Transact, due: Due) -> Reply {
-    let began = node.clock().now();
-    match try_transact(&node, asked, due).await {
+pub(crate) async fn transact(strong: Arc<Strong>, asked: Transact, due: Due) -> Reply {
+    let began = strong.clock.now();
+    match try_transact(&strong, asked, due).await {
         Ok(replies) => {
-            node.request_stats().wrote(node.clock().now() - began);
+            strong.request_stats.wrote(strong.clock.now() - began);
             Reply::Many(ManyReply::of(&replies))
         }
         Err(failure) => {
-            node.request_stats().missed(&failure);
+            strong.request_stats.missed(&failure);
             failed(failure)
         }
     }
 }
 
-async fn try_transact(node: &Arc<Node>, asked: Transact, due: Due) -> Result<Vec<Reply>, Failure> {
+async fn try_transact(
+    strong: &Arc<Strong>,
+    asked: Transact,
+    due: Due,
+) -> Result<Vec<Reply>, Failure> {
     let parts = asked.read().ok_or_else(|| {
         let detail = format!(
             "these bytes are no transaction, or one of more than {TRANSACTION_KEYS_MAX} keys"
         );
         Failure::refused(ErrorCode::Malformed, detail)
     })?;
-    check(node, &parts, due)?;
+    check(&strong.replica, &parts, due)?;
     let number = due.operation.to_be_bytes();
     let id = blake3::Hasher::new().update(&number).update(&asked.parts).finalize();
     let id = u128::from_be_bytes(*id.as_bytes().first_chunk().expect("32 bytes"));
-    let (since, tried) = (Steps::of_token(node, asked.context)?, asked.tried);
+    let (since, tried) = (Steps::of_token(&strong.cluster, asked.context)?, asked.tried);
     let transaction = Transaction { id, since, due: Due { traced: Traced::No, ..due } };
 
     let (anchor, others) = parts.split_first().expect("it was checked");
-    let (placed, failure) = transaction.place(node, anchor, others).await;
+    let (placed, failure) = transaction.place(strong, anchor, others).await;
     let keys: Vec<Bytes> = others.iter().map(|part| part.key.clone()).collect();
     let free = |keys: Vec<Bytes>| {
-        let coordinator = node.clone();
-        node.spawn_in(Scope::Shared, async move {
+        let coordinator = strong.clone();
+        strong.tasks.spawn_in(Scope::Shared, async move {
             drop(transaction.finish(&coordinator, &keys, false).await)
         });
     };
     if mutation::is_on(Mutation::FinishEarly) && failure.is_none() {
-        drop(transaction.finish(node, &keys, true).await);
+        drop(transaction.finish(strong, &keys, true).await);
     }
     let decided = match failure {
         None => {
             let commit = Phase::Commit { others: keys.clone() };
-            let committed = transaction.ask(node, anchor.clone(), commit).await;
+            let committed = transaction.ask(strong, anchor.clone(), commit).await;
             committed.map_err(|failure| of_key(&anchor.key, failure))
         }
-        Some(_) => transaction.step(node, anchor.key.clone(), Phase::Cancel).await,
+        Some(_) => transaction.step(strong, anchor.key.clone(), Phase::Cancel).await,
     };
     match decided {
         // also if something has failed: it may have been committed by an earlier attempt, of which this one has heard only now
@@ -140,9 +149,9 @@ fn is_forgotten(failure: &Failure) -> bool {
 }
 
 /// What a transaction may be.
-fn check(node: &Node, parts: &[Part], due: Due) -> Result<(), Failure> {
+fn check(replica: &LocalReplica, parts: &[Part], due: Due) -> Result<(), Failure> {
     let refuse = |code, detail: String| Err(Failure::refused(code, detail));
-    if !is_strong(node, due.bucket) {
+    if !is_strong(replica, due.bucket) {
         let detail = "a transaction needs a strong bucket: elsewhere each key is changed by itself";
         return refuse(ErrorCode::WrongKind, detail.into());
     }
@@ -165,21 +174,21 @@ fn check(node: &Node, parts: &[Part], due: Due) -> Result<(), Failure> {
             );
             return refuse(ErrorCode::BadOperation, detail);
         }
-        let place = Place::of(node, due.bucket, part.key.clone())?;
+        let place = Place::of(replica, due.bucket, part.key.clone())?;
         write::change(&place, &part.operation).map_err(|failure| of_key(&part.key, failure))?;
     }
-    node.takes_change(false)
+    replica.takes_change(false)
 }
 
 impl Transaction {
     /// Places the changes of all keys but the anchor. Gives what came of those that were placed, and why one was not.
     async fn place(
         self,
-        node: &Arc<Node>,
+        strong: &Arc<Strong>,
         anchor: &Part,
         parts: &[Part],
     ) -> (Vec<Option<Stored>>, Option<Failure>) {
-        let now = node.clock().now();
+        let now = strong.clock.now();
         let for_decision = self.due.deadline.saturating_duration_since(now) / DECISION_SHARE;
         let due = Due { deadline: self.due.deadline - for_decision, ..self.due };
         let place = |(index, part): (usize, &Part)| {
@@ -188,9 +197,9 @@ impl Transaction {
             async move {
                 let is_held = !mutation::is_on(Mutation::CheckWithoutHold);
                 let (key, is_checked) = (part.key.clone(), part.operation.is_empty());
-                let placed = transaction.ask(node, part, phase).await;
+                let placed = transaction.ask(strong, part, phase).await;
                 if !is_held && is_checked {
-                    drop(transaction.step(node, key, Phase::Finish { commit: false }).await);
+                    drop(transaction.step(strong, key, Phase::Finish { commit: false }).await);
                 }
                 (index, placed)
             }
@@ -207,12 +216,12 @@ impl Transaction {
     }
 
     /// Takes a step that says nothing of the value.
-    async fn step(self, node: &Arc<Node>, key: Bytes, phase: Phase) -> Result<Stored, Failure> {
+    async fn step(self, strong: &Arc<Strong>, key: Bytes, phase: Phase) -> Result<Stored, Failure> {
         let part = Part { key, condition: Condition::None, token: 0, operation: Bytes::new() };
-        self.ask(node, part, phase).await
+        self.ask(strong, part, phase).await
     }
 
-    async fn ask(self, node: &Arc<Node>, part: Part, phase: Phase) -> Result<Stored, Failure> {
+    async fn ask(self, strong: &Arc<Strong>, part: Part, phase: Phase) -> Result<Stored, Failure> {
         let write = Write {
             key: part.key,
             context: Bytes::new(),
@@ -226,57 +235,72 @@ impl Transaction {
             returning: false,
             operation: part.operation,
         };
-        let scope = node.scope_of(self.due.bucket, &write.key);
+        let scope = strong.cluster.scope_of(self.due.bucket, &write.key);
         let request = StrongWrite { token: part.token, phase, since: self.since, write };
         let due = Due { operation: self.id, ..self.due };
         // a step may meet another transaction, and take a step of that
-        match Box::pin(scope.around(write::write(node, request, due))).await? {
+        match Box::pin(scope.around(write::write(strong, request, due))).await? {
             Reply::Written(stored) => Ok(stored),
             _ => Err(Failure::refused(ErrorCode::Internal, "a step was answered as none is")),
         }
     }
 
     /// Tells keys that it is decided.
-    async fn finish(self, node: &Arc<Node>, keys: &[Bytes], commit: bool) -> Result<(), Failure> {
-        let finish = |key: &Bytes| self.step(node, key.clone(), Phase::Finish { commit });
+    async fn finish(
+        self,
+        strong: &Arc<Strong>,
+        keys: &[Bytes],
+        commit: bool,
+    ) -> Result<(), Failure> {
+        let finish = |key: &Bytes| self.step(strong, key.clone(), Phase::Finish { commit });
         join_all(keys.iter().map(finish)).await.into_iter().try_for_each(|told| told.map(drop))
     }
 
     /// Tells the other keys that it is committed. When all know, the anchor may forget it.
-    async fn tell(self, node: &Arc<Node>, row: &Bytes, others: &[Bytes]) -> Result<(), Failure> {
+    async fn tell(
+        self,
+        strong: &Arc<Strong>,
+        row: &Bytes,
+        others: &[Bytes],
+    ) -> Result<(), Failure> {
         if mutation::is_on(Mutation::ForgetOutcomeEarly) {
-            node.homes().finished(row, self.id);
+            strong.homes.finished(row, self.id);
         }
-        self.finish(node, others, true).await?;
-        node.homes().finished(row, self.id);
+        self.finish(strong, others, true).await?;
+        strong.homes.finished(row, self.id);
         Ok(())
     }
 }
 
 /// A transaction was committed at a key of which this node is the home: the others are told, whoever has asked.
-pub(super) fn committed(node: &Arc<Node>, place: &Place, wish: &Wish, others: &[Bytes]) {
+pub(super) fn committed(strong: &Arc<Strong>, place: &Place, wish: &Wish, others: &[Bytes]) {
     let (place, others) = (place.clone(), others.to_vec());
-    let transaction = Transaction { id: wish.id, since: wish.since, due: later(node, &place) };
-    let home = node.clone();
-    node.spawn_in(place.scope(), async move {
+    let transaction =
+        Transaction { id: wish.id, since: wish.since, due: later(&strong.cluster, &place) };
+    let home = strong.clone();
+    strong.tasks.spawn_in(place.scope(), async move {
         // if not all can be told, they ask when they are needed, or are told when the anchor has no room for more
         if transaction.tell(&home, &place.row, &others).await.is_ok() {
             // the key's next change forgets it. If there is none soon, that is a change by itself
             tokio::time::sleep(FORGET_AFTER).await;
-            if home.homes().has_finished(&place.row, transaction.id) {
-                drop(home::decide(&home, &place, None, later(&home, &place)).await);
+            if home.homes.has_finished(&place.row, transaction.id) {
+                drop(home::decide(&home, &place, None, later(&home.cluster, &place)).await);
             }
         }
     });
 }
 
 /// Too many transactions were committed at a key of which others may not know: they are told, so that the key may forget them.
-pub(super) async fn tell_others(node: &Arc<Node>, place: &Place, due: Due) -> Result<(), Failure> {
-    let record = owner::vote(node, &place.row)?.1.record().record()?;
+pub(super) async fn tell_others(
+    strong: &Arc<Strong>,
+    place: &Place,
+    due: Due,
+) -> Result<(), Failure> {
+    let record = owner::vote(&strong.replica, &place.row)?.1.record().record()?;
     let tell = |committed: &atoll_paxos::Committed| {
         let (id, others) = (committed.id, committed.others.clone());
         let transaction = Transaction { id, since: 0, due: Due { traced: Traced::No, ..due } };
-        async move { transaction.tell(node, &place.row, &others).await }
+        async move { transaction.tell(strong, &place.row, &others).await }
     };
     let told = join_all(record.committed().iter().map(tell)).await;
     // one is enough for somebody to go on
@@ -289,35 +313,35 @@ pub(super) async fn tell_others(node: &Arc<Node>, place: &Place, due: Due) -> Re
 
 /// Waits until a transaction holds a key no longer, and if that takes too long, ends it.
 pub(super) async fn wait_for(
-    node: &Arc<Node>,
+    strong: &Arc<Strong>,
     place: &Place,
     holder: u128,
     wish: &Wish,
     due: Due,
 ) -> Result<(), Failure> {
-    let freed = node.homes().freed(&place.row);
+    let freed = strong.homes.freed(&place.row);
     let mut freed = pin!(freed.notified());
     freed.as_mut().enable(); // before the look, or it could be freed in between
-    let record = owner::vote(node, &place.row)?.1.record().record()?;
+    let record = owner::vote(&strong.replica, &place.row)?.1.record().record()?;
     let Some(intent) = record.intent().filter(|intent| intent.id == holder) else {
         return Ok(());
     };
     let is_earlier = wish.phase != Phase::Alone && (wish.since, wish.id) < (intent.since, holder);
     let patience = if is_earlier { PATIENCE_OF_EARLIER } else { PATIENCE };
-    let until = (node.clock().now() + patience).min(due.deadline);
+    let until = (strong.clock.now() + patience).min(due.deadline);
     if timeout_at(until, freed).await.is_ok() {
         return Ok(());
     }
-    if node.clock().now() >= due.deadline {
+    if strong.clock.now() >= due.deadline {
         let detail = "a transaction has held the key all the time";
         return Err(Failure::refused(ErrorCode::DeadlinePassed, detail));
     }
-    end(node, place, intent, due).await
+    end(strong, place, intent, due).await
 }
 
 /// What a reader is told of a key that a transaction holds; none: it has to read again.
 pub(super) async fn see_through(
-    node: &Arc<Node>,
+    strong: &Arc<Strong>,
     place: &Place,
     held: Kept,
     due: Due,
@@ -327,52 +351,57 @@ pub(super) async fn see_through(
     if mutation::is_on(Mutation::ReadPastIntent) {
         return Ok(Some(held));
     }
-    let anchor = read::agreed(node, intent.anchor.clone(), due).await?.record()?;
+    let anchor = read::agreed(strong, intent.anchor.clone(), due).await?.record()?;
     let standing = anchor.standing(intent.id, intent.since);
     if standing == Standing::Committed {
         return Ok(Some(Kept::of(&record.as_intended())));
     }
-    look_after(node, place, intent.id);
+    look_after(strong, place, intent.id);
     if standing == Standing::NotCommitted {
         return Ok(Some(held));
     }
     // before an anchor forgets that it has committed something this key is told
-    let now = read::agreed(node, place.key.clone(), due).await?.record()?;
+    let now = read::agreed(strong, place.key.clone(), due).await?.record()?;
     let is_same = now.intent().is_some_and(|now| now.id == intent.id);
     Ok(is_same.then_some(held))
 }
 
 /// Ends a transaction that somebody has met, if it holds the key for too long: its coordinator may be gone, and each reader has to ask its anchor.
-fn look_after(node: &Arc<Node>, place: &Place, holder: u128) {
-    if !node.homes().look_after(&place.row) {
+fn look_after(strong: &Arc<Strong>, place: &Place, holder: u128) {
+    if !strong.homes.look_after(&place.row) {
         return; // somebody does already
     }
-    let (node, place) = (node.clone(), place.clone());
-    node.clone().spawn_in(place.scope(), async move {
+    let (strong, place) = (strong.clone(), place.clone());
+    strong.tasks.clone().spawn_in(place.scope(), async move {
         tokio::time::sleep(PATIENCE).await;
-        let due = later(&node, &place);
-        if let Ok(now) = read::agreed(&node, place.key.clone(), due).await
+        let due = later(&strong.cluster, &place);
+        if let Ok(now) = read::agreed(&strong, place.key.clone(), due).await
             && let Ok(record) = now.record()
             && let Some(intent) = record.intent().filter(|intent| intent.id == holder)
         {
-            drop(end(&node, &place, intent, due).await);
+            drop(end(&strong, &place, intent, due).await);
         }
-        node.homes().looked_after(&place.row);
+        strong.homes.looked_after(&place.row);
     });
 }
 
 /// Ends a transaction that holds a key, if it has not ended, and frees the key.
-async fn end(node: &Arc<Node>, place: &Place, intent: &Intent, due: Due) -> Result<(), Failure> {
+async fn end(
+    strong: &Arc<Strong>,
+    place: &Place,
+    intent: &Intent,
+    due: Due,
+) -> Result<(), Failure> {
     let due = Due { traced: Traced::No, ..due };
     let transaction = Transaction { id: intent.id, since: intent.since, due };
     let anchor = intent.anchor.clone();
     if mutation::is_on(Mutation::CancelHereOnly) {
-        let anchor = read::agreed(node, anchor, due).await?.record()?;
+        let anchor = read::agreed(strong, anchor, due).await?.record()?;
         let commit = anchor.standing(intent.id, intent.since) == Standing::Committed;
         let finish = Phase::Finish { commit };
-        return transaction.step(node, place.key.clone(), finish).await.map(drop);
+        return transaction.step(strong, place.key.clone(), finish).await.map(drop);
     }
-    let commit = match transaction.step(node, anchor, Phase::Cancel).await {
+    let commit = match transaction.step(strong, anchor, Phase::Cancel).await {
         Ok(_) => true,
         // what the anchor has forgotten is no longer wanted: had it been committed, this key had been told before
         Err(Failure {
@@ -380,12 +409,12 @@ async fn end(node: &Arc<Node>, place: &Place, intent: &Intent, due: Due) -> Resu
         }) => false,
         Err(failure) => return Err(failure),
     };
-    transaction.step(node, place.key.clone(), Phase::Finish { commit }).await.map(drop)
+    transaction.step(strong, place.key.clone(), Phase::Finish { commit }).await.map(drop)
 }
 
 /// Time for what nobody waits for.
-fn later(node: &Node, place: &Place) -> Due {
-    let deadline = node.clock().now() + HOP_LIMIT;
+fn later(cluster: &Cluster, place: &Place) -> Due {
+    let deadline = cluster.clock.now() + HOP_LIMIT;
     Due { deadline, operation: 0, bucket: place.bucket, traced: Traced::No }
 }
 

@@ -22,17 +22,19 @@ use atoll_wire::{
 use bytes::Bytes;
 
 use super::{
-    check_levels,
+    Strong, check_levels,
     home::{self, Decided},
-    is_strong,
-    steps::Steps,
     transact,
 };
 use crate::{
-    coordinate::{HOP_LIMIT, Place, SILENCE_SHARE, check_value},
-    node::{Due, Node, failed},
-    replica::fence,
-    testing::mutation::{self, Mutation},
+    cluster::Cluster,
+    mutation::{self, Mutation},
+    replica::{
+        LocalReplica, fence,
+        place::{Place, check_value},
+        strong::{is_strong, steps::Steps},
+    },
+    request::{Due, HOP_LIMIT, SILENCE_SHARE, failed},
 };
 
 /// How often a request is handed on. The second time is for a home that has just found out that it cannot be one.
@@ -42,10 +44,10 @@ const HOPS_MAX: u8 = 2;
 const TURNS_MAX: usize = 4;
 
 /// Answers whoever wants to change a strong key.
-pub(crate) async fn answer_to(node: Arc<Node>, request: StrongWrite, due: Due) -> Reply {
-    let began = node.clock().now();
-    let outcome = match is_strong(&node, due.bucket) {
-        true => write(&node, request, due).await,
+pub(crate) async fn answer_to(strong: &Arc<Strong>, request: StrongWrite, due: Due) -> Reply {
+    let began = strong.clock.now();
+    let outcome = match is_strong(&strong.replica, due.bucket) {
+        true => write(strong, request, due).await,
         false => {
             let detail = "only keys of strong buckets remember the token of a lock";
             Err(Failure::refused(ErrorCode::WrongKind, detail))
@@ -53,11 +55,11 @@ pub(crate) async fn answer_to(node: Arc<Node>, request: StrongWrite, due: Due) -
     };
     match outcome {
         Ok(reply) => {
-            node.request_stats().wrote(node.clock().now() - began);
+            strong.request_stats.wrote(strong.clock.now() - began);
             reply
         }
         Err(failure) => {
-            node.request_stats().missed(&failure);
+            strong.request_stats.missed(&failure);
             failed(failure)
         }
     }
@@ -65,29 +67,31 @@ pub(crate) async fn answer_to(node: Arc<Node>, request: StrongWrite, due: Due) -
 
 /// Changes a strong key, or takes a step of a transaction there.
 pub(super) async fn write(
-    node: &Arc<Node>,
+    strong: &Arc<Strong>,
     mut request: StrongWrite,
     due: Due,
 ) -> Result<Reply, Failure> {
-    let place = Place::of(node, due.bucket, request.write.key.clone())?;
-    let wish = wish(node, &place, &request, due)?;
+    let place = Place::of(&strong.replica, due.bucket, request.write.key.clone())?;
+    let wish = wish(&strong.replica, &place, &request, due)?;
     let hops = request.write.hops.saturating_add(1);
     request.write.hops = hops;
     let mut last = None;
     for _ in 0..TURNS_MAX {
-        let place = place.anew(node);
-        node.note(due, Deed::Planned);
-        for owner in order(node, &place, hops) {
+        let place = place.anew(&strong.cluster);
+        strong.traces.note(due, Deed::Planned);
+        for owner in order(&strong.replica, &place, hops) {
             let tried = &mut request.write.tried;
-            let failure = match owner == node.id() {
-                true => match here(node, &place, &wish, tried, due).await {
-                    Ok(decided) => return answer(node, &wish, decided, *tried),
+            let failure = match owner == strong.cluster.id {
+                true => match here(strong, &place, &wish, tried, due).await {
+                    Ok(decided) => return answer(strong, &wish, decided, *tried),
                     Err(failure) => failure,
                 },
-                false => match Box::pin(hand_over(node, owner, &place, &request, due)).await {
-                    Ok(reply) => return Ok(reply),
-                    Err(failure) => failure,
-                },
+                false => {
+                    match Box::pin(hand_over(&strong.replica, owner, &place, &request, due)).await {
+                        Ok(reply) => return Ok(reply),
+                        Err(failure) => failure,
+                    }
+                }
             };
             let tried = &mut request.write.tried;
             if !goes_on(&failure) {
@@ -96,13 +100,13 @@ pub(super) async fn write(
             *tried |= failure.effect != Effect::NotApplied;
             last = Some(failure);
         }
-        let is_changed = place.is_stale(node);
-        if node.clock().now() >= due.deadline || !(is_changed || request.write.tried) {
+        let is_changed = place.is_stale(&strong.cluster);
+        if strong.clock.now() >= due.deadline || !(is_changed || request.write.tried) {
             break;
         }
     }
     let failure = last.unwrap_or_else(|| {
-        let detail = format!("no owner of the key can be reached from {}", node.id());
+        let detail = format!("no owner of the key can be reached from {}", strong.cluster.id);
         Failure::refused(ErrorCode::NoOwnerReachable, detail)
     });
     Err(as_tried(failure, request.write.tried))
@@ -110,28 +114,28 @@ pub(super) async fn write(
 
 /// Does it as the key's home, when no transaction holds the key any more.
 async fn here(
-    node: &Arc<Node>,
+    strong: &Arc<Strong>,
     place: &Place,
     wish: &Wish,
     tried: &mut bool,
     due: Due,
 ) -> Result<Decided, Failure> {
     loop {
-        let decided = home::decide(node, place, Some(wish.clone()), due).await?;
+        let decided = home::decide(strong, place, Some(wish.clone()), due).await?;
         *tried |= decided.was_sent;
         match decided.came {
             Some(Err(Unanswerable::Held(holder))) => {
-                Box::pin(transact::wait_for(node, place, holder, wish, due)).await?;
+                Box::pin(transact::wait_for(strong, place, holder, wish, due)).await?;
             }
             Some(Err(Unanswerable::Crowded)) => {
-                Box::pin(transact::tell_others(node, place, due)).await?
+                Box::pin(transact::tell_others(strong, place, due)).await?
             }
             Some(Ok(came))
                 if came.is_done()
                     && let Phase::Commit { others } = &wish.phase
                     && !others.is_empty() =>
             {
-                transact::committed(node, place, wish, others);
+                transact::committed(strong, place, wish, others);
                 return Ok(decided);
             }
             _ => return Ok(decided),
@@ -140,7 +144,12 @@ async fn here(
 }
 
 /// What somebody wants, as the owners are told it.
-fn wish(node: &Node, place: &Place, request: &StrongWrite, due: Due) -> Result<Wish, Failure> {
+fn wish(
+    replica: &LocalReplica,
+    place: &Place,
+    request: &StrongWrite,
+    due: Due,
+) -> Result<Wish, Failure> {
     let StrongWrite { token, phase, since, write } = request;
     let token = if mutation::is_on(Mutation::IgnoreToken) { 0 } else { *token };
     let condition = write.condition;
@@ -151,16 +160,16 @@ fn wish(node: &Node, place: &Place, request: &StrongWrite, due: Due) -> Result<W
     }
     let change = change(place, &write.operation)?;
     if matches!(phase, Phase::Place { .. } | Phase::Commit { .. }) {
-        node.takes_change(false)?;
+        replica.takes_change(false)?;
     }
     if *phase != Phase::Alone {
         let phase = phase.clone();
         return Ok(Wish { id: due.operation, since: *since, condition, token, change, phase });
     }
-    node.takes_change(matches!(change, Change::Delete))?;
+    replica.takes_change(matches!(change, Change::Delete))?;
     let since = match mutation::is_on(Mutation::RaiseSince) && !write.tried {
-        true => node.steps().heard(),
-        false => Steps::of_token(node, write.context.clone())?,
+        true => replica.steps.heard(),
+        false => Steps::of_token(&replica.cluster, write.context.clone())?,
     };
     let id = Wish::id(due.operation, condition, token, &change);
     Ok(Wish { token, ..Wish::new(id, since, condition, change) })
@@ -190,12 +199,12 @@ pub(super) fn change(place: &Place, operation: &Bytes) -> Result<Change, Failure
 }
 
 /// Whom to ask, one after the other: the owners in their order, as far as they are up, and those that owe answers last. Whoever was handed a request does it itself if it can.
-fn order(node: &Node, place: &Place, hops: u8) -> Vec<NodeId> {
-    let me = node.id();
+fn order(replica: &LocalReplica, place: &Place, hops: u8) -> Vec<NodeId> {
+    let me = replica.cluster.id;
     let mut owners = place.owners(place.bucket_n()).all();
-    owners.retain(|owner| *owner == me || !node.failure_detector().is_down(*owner));
-    let is_fit = owners.contains(&me) && home::fitness(node, place).is_ok();
-    owners.sort_by_key(|owner| node.failure_detector().rank(*owner).0); // stable: the silent last
+    owners.retain(|owner| *owner == me || !replica.cluster.failure_detector.is_down(*owner));
+    let is_fit = owners.contains(&me) && home::fitness(replica, place).is_ok();
+    owners.sort_by_key(|owner| replica.cluster.failure_detector.rank(*owner).0); // stable: the silent last
     if !is_fit {
         owners.retain(|owner| *owner != me);
     } else if hops > 1 {
@@ -232,17 +241,17 @@ fn as_tried(failure: Failure, tried: bool) -> Failure {
 
 /// Asks another node to be the home.
 async fn hand_over(
-    node: &Arc<Node>,
+    replica: &LocalReplica,
     to: NodeId,
     place: &Place,
     request: &StrongWrite,
     due: Due,
 ) -> Result<Reply, Failure> {
-    let envelope = place.envelope(node, due);
-    node.note_with(due, Deed::HandedOver, to);
+    let envelope = place.envelope(&replica.cluster, due);
+    replica.traces.note_with(due, Deed::HandedOver, to);
     let request = request.clone().into_request();
-    let call = node.transport().call(to, Lane::Request, envelope, request);
-    let now = node.clock().now();
+    let call = replica.cluster.transport.call(to, Lane::Request, envelope, request);
+    let now = replica.clock.now();
     let limit = due.deadline.min(now + HOP_LIMIT);
     let patience = due.deadline.saturating_duration_since(now) / SILENCE_SHARE;
     let lost = |effect, why: String| {
@@ -253,21 +262,23 @@ async fn hand_over(
     let answer = match tokio::time::timeout_at(limit.min(now + patience), &mut call).await {
         Ok(answer) => Ok(answer),
         // one that is busy is waited for, one that is gone is not: whoever comes next finds what it has done
-        Err(_) if is_there(node, to, patience).await => tokio::time::timeout_at(limit, call).await,
+        Err(_) if is_there(&replica.cluster, to, patience).await => {
+            tokio::time::timeout_at(limit, call).await
+        }
         Err(late) => {
-            node.failure_detector().silent(to);
+            replica.cluster.failure_detector.silent(to);
             Err(late)
         }
     };
     let Ok(answer) = answer else {
         return Err(lost(Effect::Unknown, "no answer in time".into()));
     };
-    node.failure_detector().learn(to, &answer);
-    node.note_with(due, Deed::HandedBack, to);
+    replica.cluster.failure_detector.learn(to, &answer);
+    replica.traces.note_with(due, Deed::HandedBack, to);
     match answer {
         Ok((epoch, Reply::Failed(failure))) => {
             if failure.code == ErrorCode::StaleView {
-                fence::catch_up(node, to, epoch, due.deadline).await;
+                fence::catch_up(&replica.cluster, to, epoch, due.deadline).await;
             }
             Err(*failure)
         }
@@ -278,10 +289,10 @@ async fn hand_over(
 }
 
 /// Whether a node answers anything at all.
-async fn is_there(node: &Arc<Node>, who: NodeId, within: Duration) -> bool {
-    let until = node.clock().now() + within;
-    let question = Request::View(ViewQuery { have: node.view().epoch().0 });
-    let call = node.transport().call(who, Lane::Control, node.envelope(until, 0), question);
+async fn is_there(cluster: &Cluster, who: NodeId, within: Duration) -> bool {
+    let until = cluster.clock.now() + within;
+    let question = Request::View(ViewQuery { have: cluster.view().epoch().0 });
+    let call = cluster.transport.call(who, Lane::Control, cluster.envelope(until, 0), question);
     matches!(tokio::time::timeout_at(until, call).await, Ok(Ok(_)))
 }
 
@@ -289,7 +300,7 @@ async fn is_there(node: &Arc<Node>, who: NodeId, within: Duration) -> bool {
 pub(super) const ABORTED: &str = "another request needed a key that the transaction held, or it came too late; nothing was changed, and it can be begun again";
 
 /// What the client is told.
-fn answer(node: &Node, wish: &Wish, decided: Decided, tried: bool) -> Result<Reply, Failure> {
+fn answer(strong: &Strong, wish: &Wish, decided: Decided, tried: bool) -> Result<Reply, Failure> {
     let Decided { came, was_sent, mut receipt } = decided;
     let agreed = receipt.agreed.take().expect("a decision says what was agreed on");
     let with =
@@ -337,10 +348,10 @@ fn answer(node: &Node, wish: &Wish, decided: Decided, tried: bool) -> Result<Rep
                 _ => unreachable!("it was done"),
             };
             if wish.phase == Phase::Alone {
-                node.count_write();
+                strong.request_stats.count_write();
             }
             let agreed = Agreement { revision, before, sum, ..*agreed };
-            let context = node.steps().seal(node);
+            let context = strong.replica.steps.seal(&strong.cluster);
             Ok(Reply::Written(Stored {
                 session: context.clone(),
                 context,

@@ -16,6 +16,7 @@ use std::{
     time::Duration,
 };
 
+use atoll_ring::NodeId;
 use atoll_transport::{
     LinkFaults,
     small_file::{self, SETTINGS_BYTES_MAX},
@@ -24,7 +25,7 @@ use atoll_wire::{ErrorCode, Failure, FaultList, FaultsReport, FaultsRequest, Rep
 
 use crate::{
     clock::{Clock, SkewedClock},
-    node::{Local, failed},
+    request::failed,
     testing::faulty_store::Faults,
 };
 
@@ -142,9 +143,13 @@ fn write(file: &Path, list: &FaultList) -> io::Result<()> {
 }
 
 /// Answers an operator.
-pub(crate) fn answer(node: &Local, asked: &FaultsRequest) -> Reply {
-    let Some(standing) = node.standing_faults() else {
-        let detail = format!("{} was started without --allow-faults", node.id());
+pub(crate) fn answer(
+    id: NodeId,
+    standing: Option<&StandingFaults>,
+    asked: &FaultsRequest,
+) -> Reply {
+    let Some(standing) = standing else {
+        let detail = format!("{id} was started without --allow-faults");
         return failed(Failure::refused(ErrorCode::FaultsNotAllowed, detail));
     };
     if let Some(list) = &asked.list

@@ -28,6 +28,7 @@ mod hedge;
 mod hints;
 mod kinds;
 mod large;
+mod layering;
 mod list;
 mod load_shedding;
 mod many;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use atoll_node::{
-    node::MENDS_MAX,
+    MENDS_MAX,
     storage::{Space, Store as _, Write, record::Record, rows},
 };
 use atoll_ring::NodeId;

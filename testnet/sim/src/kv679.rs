@@ -14,7 +14,7 @@
 use std::collections::BTreeSet;
 
 use atoll_antientropy::{Actor, Context, Dot, DotNote, Event, Kind, Lease, Standing, State};
-use atoll_node::testing::mutation::{self, Mutation};
+use atoll_node::mutation::{self, Mutation};
 use atoll_transport::rng::SeededRng;
 use bytes::Bytes;
 

@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use atoll_node::testing::mutation::Mutation;
+use atoll_node::mutation::Mutation;
 use atoll_sim::{
     faults::Kind,
     figures::Figures,

@@ -9,7 +9,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use atoll_node::testing::mutation::Mutation;
+use atoll_node::mutation::Mutation;
 
 use crate::faults::Kind;
 

@@ -15,8 +15,8 @@ use std::{
 use atoll_antientropy::{Floor, Lifetime};
 use atoll_node::{
     Clock as _, HintLimits,
+    mutation::Mutation,
     storage::{Space, rows},
-    testing::mutation::Mutation,
 };
 use atoll_ring::{Command, MemberState, NodeId, Owners, View};
 use atoll_transport::rng::SeededRng;
@@ -93,14 +93,14 @@ pub fn run(seed: u64, settings: &Settings) -> Verdict {
     if let Some(begin) = ON_BEGIN.get() {
         begin(seed);
     }
-    atoll_node::testing::mutation::set(settings.mutation);
+    atoll_node::mutation::set(settings.mutation);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
         .build()
         .expect("a runtime");
     let verdict = runtime.block_on(story(seed, settings));
-    atoll_node::testing::mutation::set(None);
+    atoll_node::mutation::set(None);
     verdict
 }
 

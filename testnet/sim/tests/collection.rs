@@ -2,7 +2,7 @@
 
 use std::panic::catch_unwind;
 
-use atoll_node::testing::mutation::{self, Mutation};
+use atoll_node::mutation::{self, Mutation};
 
 #[path = "../../../node/tests/cluster/bucket.rs"]
 #[expect(dead_code, reason = "shared with the tests of the node, which need more of it")]

@@ -14,9 +14,9 @@ use std::{
     time::Duration,
 };
 
-use atoll_node::testing::{
-    faulty_store::Step,
+use atoll_node::{
     mutation::{self, Mutation},
+    testing::faulty_store::Step,
 };
 use atoll_ring::{Command, Entry, Epoch, NodeId, Partition, View, Wish};
 use atoll_wire::{MovesQuery, Reply, Request};

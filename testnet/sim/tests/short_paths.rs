@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use atoll_antientropy::{Kind, Operation};
-use atoll_node::{HintLimits, testing::short_paths};
+use atoll_node::{HintLimits, short_paths};
 use atoll_ring::NodeId;
 use atoll_transport::rng::SeededRng;
 use atoll_wire::{ErrorCode, Outcome};

@@ -54,12 +54,12 @@ impl Read {
     }
 
     fn patience(&self) -> Duration {
-        self.due.deadline.saturating_duration_since(self.node.clock().now()) / SILENCE_SHARE
+        self.due.deadline.saturating_duration_since(self.coordinator.clock.now()) / SILENCE_SHARE
     }
 
     /// Waits so long for answers that are on their way.
     pub(super) async fn hear_the_asked(&mut self, patience: Duration) {
-        let now = self.node.clock().now();
+        let now = self.coordinator.clock.now();
         while let Ok(Some((who, fetched))) =
             tokio::time::timeout_at(now + patience, self.asked.next()).await
         {

@@ -12,10 +12,10 @@ use bytes::Bytes;
 
 use super::{Read, Who};
 use crate::{
-    coordinate::{Place, peer_latency::Leg},
-    node::{Due, Node},
-    replica::fence,
-    testing::short_paths,
+    coordinate::Coordinator,
+    replica::{fence, place::Place},
+    request::{Due, peer_latency::Leg},
+    short_paths,
 };
 
 /// What came of asking somebody.
@@ -72,33 +72,37 @@ impl Read {
             held: held.as_ref().map(|held| held.state.digest_with(&held.bytes).0),
             ballot: None,
         };
-        fetch(&self.node, who, &self.place, self.due, request, held)
+        fetch(&self.coordinator, who, &self.place, self.due, request, held)
     }
 }
 
 fn fetch(
-    node: &Arc<Node>,
+    coordinator: &Arc<Coordinator>,
     who: Who,
     place: &Place,
     due: Due,
     request: Fetch,
     held: Option<Held>,
 ) -> Boxed<(Who, Fetched)> {
-    let (node, durable) = (node.clone(), request.durable);
-    let (envelope, planned) = (place.envelope(&node, due), place.epoch());
-    let asked = node.clock().now();
-    let call = node.ask(who.node(), envelope, Request::Fetch(request));
+    let (coordinator, durable) = (coordinator.clone(), request.durable);
+    let (envelope, planned) = (place.envelope(&coordinator.cluster, due), place.epoch());
+    let asked = coordinator.clock.now();
+    let call = coordinator.cluster.ask(who.node(), envelope, Request::Fetch(request));
     Box::pin(async move {
         let mut answer = call.await;
-        node.failure_detector().learn(who.node(), &answer);
+        coordinator.cluster.failure_detector.learn(who.node(), &answer);
         if answer.is_ok() && !durable {
-            node.hedge().answered(node.clock().now() - asked);
+            coordinator.hedge.answered(coordinator.clock.now() - asked);
         }
         if let Ok((_, Reply::Fetched(found))) = &mut answer {
             if !durable {
-                node.peer_latencies().add(who.node(), Leg::Fetch, node.clock().now() - asked);
+                coordinator.peer_latencies.add(
+                    who.node(),
+                    Leg::Fetch,
+                    coordinator.clock.now() - asked,
+                );
             }
-            node.note_of_others(due, found.trace.take());
+            coordinator.traces.note_of_others(due, found.trace.take());
         }
         let fetched = match (answer, who) {
             (Ok((_, Reply::Fetched(found))), _) if found.longer > 0 => {
@@ -122,7 +126,7 @@ fn fetch(
             (Ok((epoch, Reply::Failed(failure))), who)
                 if failure.code == ErrorCode::StaleView && epoch > planned =>
             {
-                fence::catch_up(&node, who.node(), epoch, due.deadline).await;
+                fence::catch_up(&coordinator.cluster, who.node(), epoch, due.deadline).await;
                 Fetched::Stale
             }
             (Ok(_), _) => Fetched::Refused,

@@ -13,7 +13,6 @@ use tokio::{
 };
 
 use super::Read;
-use crate::node::Node;
 
 /// States up to this length need no room: a value of the largest size, and what stands around it.
 pub(super) const LARGE_BYTES: usize = 2 * VALUE_BYTES_MAX;
@@ -39,7 +38,7 @@ impl Default for LargeReads {
     }
 }
 
-impl Node {
+impl LargeReads {
     /// Waits for room to read a state of so many bytes, in the order in which it was asked for.
     pub(super) async fn room_to_read(
         &self,
@@ -48,7 +47,7 @@ impl Node {
     ) -> Result<Room, Failure> {
         let units = (bytes * COPIES).min(LARGE_READS_BYTES_MAX) / UNIT;
         let units = u32::try_from(units).expect("it is bounded");
-        let room = self.large_reads().0.clone().acquire_many_owned(units);
+        let room = self.0.clone().acquire_many_owned(units);
         match tokio::time::timeout_at(deadline, room).await {
             Ok(room) => Ok(Arc::new(room.expect("it is never closed"))),
             Err(_) => {

@@ -13,12 +13,9 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 
 use super::{Fetched, Held, Read, Who, encoded};
 use crate::{
-    coordinate::{
-        HOP_LIMIT, Place, SILENCE_SHARE, fallbacks::Fallbacks, response_tracker::is_open,
-        trace::Traced,
-    },
-    node::{Due, Node},
-    replica,
+    coordinate::{Coordinator, fallbacks::Fallbacks, response_tracker::is_open},
+    replica::{self, place::Place},
+    request::{Due, HOP_LIMIT, SILENCE_SHARE, trace::Traced},
 };
 
 /// What is certain of a replica.
@@ -103,8 +100,9 @@ impl Read {
             owner && (is_open(report.outcome) || report.outcome == Outcome::Corrupt)
         });
         let unheard: Vec<NodeId> = unheard.map(|report| NodeId(report.node)).collect();
-        self.reserve.extend(unheard.into_iter().filter(|owner| *owner != self.node.id()));
-        let now = self.node.clock().now();
+        self.reserve
+            .extend(unheard.into_iter().filter(|owner| *owner != self.coordinator.cluster.id));
+        let now = self.coordinator.clock.now();
         let patience = self.due.deadline.saturating_duration_since(now) / SILENCE_SHARE;
         let mut silence_ends = now + patience;
         let sets = self.sets.clone();
@@ -147,7 +145,7 @@ impl Read {
                 }
                 Assured::Held => {}
                 Assured::Repaired => {
-                    self.node.count_repair();
+                    self.coordinator.count_repair();
                     self.repaired.push(who.node().0);
                     if let Some((_, answer)) = self.answers.iter_mut().find(|(at, _)| *at == who) {
                         answer.state = state.clone();
@@ -158,7 +156,7 @@ impl Read {
         match sure.outcome() {
             Verdict::Won => Ok(()),
             Verdict::Lost | Verdict::Pending => {
-                let late = self.due.deadline <= self.node.clock().now();
+                let late = self.due.deadline <= self.coordinator.clock.now();
                 let code = match late {
                     true => ErrorCode::DeadlinePassed,
                     false => ErrorCode::ReadQuorumNotMet,
@@ -208,7 +206,7 @@ impl Read {
     ) -> bool {
         while let Some(index) = self.reserve.iter().position(|owner| set.contains(owner)) {
             let owner = self.reserve.remove(index).expect("it was found there");
-            if !self.node.failure_detector().is_down(owner) {
+            if !self.coordinator.cluster.failure_detector.is_down(owner) {
                 sending.push(Who::Owner(owner), self.assure(owner, joined, state));
                 return true;
             }
@@ -218,7 +216,7 @@ impl Read {
             return false;
         };
         let owner = self.vacant.remove(index).expect("it was found there");
-        let Some(fallback) = self.stand_ins.next(&self.node) else {
+        let Some(fallback) = self.stand_ins.next(&self.coordinator.cluster) else {
             self.vacant.push_front(owner);
             return false;
         };
@@ -253,21 +251,30 @@ impl Read {
 
     /// Brings a state to a replica, fsynced.
     fn repair(&self, who: Who, joined: &Replica, state: &Bytes) -> Boxed<(Who, Assured)> {
-        if who.node() == self.node.id() {
+        if who.node() == self.coordinator.cluster.id {
             let row = &self.place.row;
             let kept = match who {
                 _ if self.is_stale() => None,
-                Who::Owner(_) => replica::join(&self.node, row, joined.clone(), Ack::Durable).ok(),
+                Who::Owner(_) => {
+                    replica::join(&self.coordinator.replica, row, joined.clone(), Ack::Durable).ok()
+                }
                 Who::StandIn(_, owner) => {
-                    self.node.hints().keep(owner, row, &joined.state).ok().flatten()
+                    self.coordinator.replica.hints.keep(owner, row, &joined.state).ok().flatten()
                 }
             };
-            let (node, is_owner) = (self.node.clone(), matches!(who, Who::Owner(_)));
+            let (coordinator, is_owner) = (self.coordinator.clone(), matches!(who, Who::Owner(_)));
             return Box::pin(async move {
                 match kept {
                     Some(ticket) => {
                         let is_kept = ticket.done().await.is_ok();
-                        (who, Assured::by(is_kept && !(is_owner && node.may_be_outdated())))
+                        (
+                            who,
+                            Assured::by(
+                                is_kept
+                                    && !(is_owner
+                                        && coordinator.replica.lifecycle.may_be_outdated()),
+                            ),
+                        )
                     }
                     None => (who, Assured::No),
                 }
@@ -281,7 +288,8 @@ impl Read {
             floor: joined.floor.clone(),
             ..Replicate::durably(self.place.key.clone(), state.clone())
         };
-        let sent = send(self.node.clone(), self.place.clone(), who.node(), replicate, self.due);
+        let sent =
+            send(self.coordinator.clone(), self.place.clone(), who.node(), replicate, self.due);
         Box::pin(async move { (who, Assured::by(sent.await)) })
     }
 
@@ -305,7 +313,7 @@ impl Read {
             return;
         }
         for owner in behind {
-            let done = if owner == self.node.id() {
+            let done = if owner == self.coordinator.cluster.id {
                 match self.repair(Who::Owner(owner), &joined, &state).await {
                     (_, Assured::Repaired) => true,
                     (_, Assured::Held | Assured::No) => false,
@@ -315,10 +323,10 @@ impl Read {
                     floor: joined.floor.clone(),
                     ..Replicate::durably(self.place.key.clone(), state.clone())
                 };
-                send(self.node.clone(), self.place.clone(), owner, replicate, self.due).await
+                send(self.coordinator.clone(), self.place.clone(), owner, replicate, self.due).await
             };
             if done {
-                self.node.count_repair();
+                self.coordinator.count_repair();
             }
         }
     }
@@ -326,16 +334,22 @@ impl Read {
 
 /// Sends a repaired state. It has time of its own: the request it came from is over.
 async fn send(
-    node: Arc<Node>,
+    coordinator: Arc<Coordinator>,
     place: Place,
     owner: NodeId,
     replicate: Replicate,
     due: Due,
 ) -> bool {
-    let deadline = node.clock().now() + HOP_LIMIT;
+    let deadline = coordinator.clock.now() + HOP_LIMIT;
     let is_owner = replicate.hint_for.is_none();
-    let envelope = place.envelope(&node, Due { deadline, traced: Traced::No, ..due });
-    let call = node.transport().call(owner, Lane::Bulk, envelope, Request::Replicate(replicate));
+    let envelope =
+        place.envelope(&coordinator.cluster, Due { deadline, traced: Traced::No, ..due });
+    let call = coordinator.cluster.transport.call(
+        owner,
+        Lane::Bulk,
+        envelope,
+        Request::Replicate(replicate),
+    );
     let answer = tokio::time::timeout_at(deadline, call).await;
     // an owner that may be none any more makes nothing sure
     matches!(answer, Ok(Ok((_, Reply::Replicated(done)))) if !(is_owner && done.may_be_outdated))

@@ -50,7 +50,7 @@ impl Read {
         }
         let unfinished = !behind.is_empty() || !self.asked.is_empty();
         let room = match self.reader.repair != Repair::None && unfinished {
-            true => self.node.room_to_mend(),
+            true => self.coordinator.room_to_mend(),
             false => None,
         };
         if room.is_some() {
@@ -64,7 +64,7 @@ impl Read {
             }
         };
 
-        let reading = joined.state.read(self.node.clock().wall_ms());
+        let reading = joined.state.read(self.coordinator.clock.wall_ms());
         let alive: Vec<Dot> = joined.state.values().map(|(dot, _)| dot.clone()).collect();
         // a session goes on knowing what only floors remember by now, in one interval per actor
         let mut known = Cow::Borrowed(joined.state.context());
@@ -73,13 +73,13 @@ impl Read {
             known.to_mut().join(collected.context());
         }
         let found = Found {
-            context: self.place.seal(&self.node, &known, &alive),
+            context: self.place.seal(&self.coordinator.cluster, &known, &alive),
             receipt,
             reading: reading.encode().into(),
         };
         if let Some(room) = room {
-            let node = self.node.clone();
-            node.spawn_in(self.place.scope(), async move {
+            let coordinator = self.coordinator.clone();
+            coordinator.tasks.spawn_in(self.place.scope(), async move {
                 self.mend(joined, behind).await;
                 drop(room);
             });
@@ -99,10 +99,15 @@ impl Read {
             let state = match own {
                 Some(own) => own.state.clone(),
                 None if answer.state.is_empty() => State::unknown(self.place.kind),
-                None => self.node.decoded(self.place.bucket, &answer.state).ok_or_else(|| {
-                    let detail = format!("{} sent bytes that are no state of the key", who.node());
-                    Failure::refused(ErrorCode::Internal, detail)
-                })?,
+                None => {
+                    self.coordinator.replica.decoded(self.place.bucket, &answer.state).ok_or_else(
+                        || {
+                            let detail =
+                                format!("{} sent bytes that are no state of the key", who.node());
+                            Failure::refused(ErrorCode::Internal, detail)
+                        },
+                    )?
+                }
             };
             let theirs = Replica { state, floor: answer.floor.clone() };
             match &mut joined {
@@ -116,7 +121,7 @@ impl Read {
     pub(super) fn receipt(&self) -> Receipt {
         Receipt {
             epoch: self.place.epoch(),
-            coordinator: self.node.id().0,
+            coordinator: self.coordinator.cluster.id.0,
             n: self.reader.quorum.n(),
             needed: self.reader.quorum.r(),
             owners_needed: self.reader.quorum.pr(),
@@ -137,7 +142,8 @@ impl Read {
         let none_counts =
             owners().all(|report| damaged(report) || report.outcome == Outcome::InDoubt);
         // where something could be joined since, all owners hold it and doubt the key
-        let any_damage = owners().any(damaged) || self.node.doubt().covers_key(&self.place.row);
+        let any_damage =
+            owners().any(damaged) || self.coordinator.replica.doubt.covers_key(&self.place.row);
         if self.reader.quorum.n() < self.place.bucket_n() || !none_counts || !any_damage {
             return None;
         }

@@ -26,7 +26,7 @@ use openraft::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{Group, LogId, Member, Vote};
-use crate::node::Node;
+use crate::membership::Membership;
 
 const VERSION: u8 = 1;
 
@@ -106,19 +106,19 @@ fn seal(to: Member, question: &Question) -> Bytes {
 }
 
 /// The way to the other members of the group.
-pub(super) struct Ways(pub(super) Weak<Node>);
+pub(super) struct Ways(pub(super) Weak<Membership>);
 
 impl RaftNetworkFactory<Group> for Ways {
     type Network = Way;
 
     async fn new_client(&mut self, target: u64, _: &EmptyNode) -> Way {
-        Way { node: self.0.clone(), to: Member(target) }
+        Way { membership: self.0.clone(), to: Member(target) }
     }
 }
 
 /// The way to one of them.
 pub(super) struct Way {
-    node: Weak<Node>,
+    membership: Weak<Membership>,
     to: Member,
 }
 
@@ -140,11 +140,13 @@ impl Way {
         limit: Duration,
     ) -> Result<T, NoAnswer> {
         let away = |why: String| Err(NoAnswer::Away(why));
-        let Some(node) = self.node.upgrade() else { return away("the node has ended".into()) };
+        let Some(membership) = self.membership.upgrade() else {
+            return away("the node has ended".into());
+        };
         let peer = self.to.node();
         let message = seal(self.to, &question);
-        let envelope = node.envelope(node.clock().now() + limit, 0);
-        let call = node.transport().call(
+        let envelope = membership.cluster.envelope(membership.clock.now() + limit, 0);
+        let call = membership.cluster.transport.call(
             peer,
             Lane::Control,
             envelope,
@@ -152,7 +154,7 @@ impl Way {
         );
         match tokio::time::timeout(limit, call).await {
             Ok(Ok((epoch, Reply::Raft(answer)))) => {
-                node.heard_epoch(peer, epoch);
+                membership.cluster.heard_epoch(peer, epoch);
                 postcard::from_bytes(&answer.message)
                     .or_else(|error| away(format!("no answer: {error}")))
             }

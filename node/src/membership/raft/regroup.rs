@@ -23,7 +23,8 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{Shared, identity, recover};
 use crate::{
-    node::{Local, Node},
+    cluster::Cluster,
+    membership::Membership,
     storage::{Space, Write, rows},
 };
 
@@ -53,17 +54,18 @@ struct Standing {
 }
 
 /// Begins the group anew if that is the only way. Called by every voter that has seen nobody lead for [`QUIET`].
-pub(super) async fn look(shared: &Shared, node: &Arc<Node>) -> Result<(), String> {
-    let (me, view) = (node.id(), node.view());
+pub(super) async fn look(shared: &Shared, membership: &Arc<Membership>) -> Result<(), String> {
+    let (me, view) = (membership.cluster.id, membership.cluster.view());
     let others: Vec<NodeId> = view.voters().iter().copied().filter(|voter| *voter != me).collect();
-    let all_there = others.iter().all(|voter| node.failure_detector().is_up(*voter));
+    let all_there = others.iter().all(|voter| membership.cluster.failure_detector.is_up(*voter));
     if others.len() == view.voters().len() || others.is_empty() || !all_there {
         return Ok(());
     }
-    let asked = others.iter().map(|voter| ask::<Standing>(node, *voter, Question::Standing));
+    let asked =
+        others.iter().map(|voter| ask::<Standing>(&membership.cluster, *voter, Question::Standing));
     let answers: Vec<Standing> = join_all(asked).await.into_iter().collect::<Result<_, _>>()?;
     let votes = answers.iter().filter(|standing| standing.has_vote).count()
-        + usize::from(has_vote(shared, node)?);
+        + usize::from(has_vote(shared, &membership.cluster)?);
     let is_best = others
         .iter()
         .zip(&answers)
@@ -76,36 +78,40 @@ pub(super) async fn look(shared: &Shared, node: &Arc<Node>) -> Result<(), String
         of = view.voters().len(),
         "too few voters have a vote; the log begins anew"
     );
-    let asked = others.iter().map(|voter| ask::<()>(node, *voter, Question::GiveUp(view.epoch())));
+    let asked = others
+        .iter()
+        .map(|voter| ask::<()>(&membership.cluster, *voter, Question::GiveUp(view.epoch())));
     join_all(asked).await.into_iter().collect::<Result<Vec<()>, _>>()?;
-    give_up(shared, node).await?;
-    let alone = recover::alone(&shared.disk, &view, me, node.clock().wall_ms());
+    give_up(shared, membership).await?;
+    let alone = recover::alone(&shared.disk, &view, me, membership.clock.wall_ms());
     let alone = alone.map_err(|error| error.to_string())?;
-    let adopted = node.adopt(alone.view, &alone.passed, alone.writes).await;
+    let adopted = membership.adopt(alone.view, &alone.passed, alone.writes).await;
     adopted.map_err(|error| error.to_string())
 }
 
 /// Answers another voter.
 pub(super) async fn hear(shared: &Shared, from: NodeId, message: &[u8]) -> Result<Bytes, String> {
-    let node = shared.node().ok_or("the node has ended")?;
+    let membership = shared.membership().ok_or("the node has ended")?;
     let question = postcard::from_bytes(message).map_err(|error| format!("no message: {error}"))?;
     let answer = match question {
         Question::Standing => {
-            let standing =
-                Standing { has_vote: has_vote(shared, &node)?, epoch: node.view().epoch() };
+            let standing = Standing {
+                has_vote: has_vote(shared, &membership.cluster)?,
+                epoch: membership.cluster.view().epoch(),
+            };
             postcard::to_stdvec(&standing)
         }
         Question::GiveUp(epoch) => {
-            let view = node.view();
+            let view = membership.cluster.view();
             if !view.voters().contains(&from)
-                || !is_better((epoch, from), (view.epoch(), node.id()))
+                || !is_better((epoch, from), (view.epoch(), membership.cluster.id))
             {
-                return Err(format!("{} knows more of the ring", node.id()));
+                return Err(format!("{} knows more of the ring", membership.cluster.id));
             }
-            if shared.standing(&node).leads {
+            if shared.standing(&membership).leads {
                 return Err("somebody leads".into());
             }
-            give_up(shared, &node).await?;
+            give_up(shared, &membership).await?;
             postcard::to_stdvec(&())
         }
     };
@@ -117,29 +123,29 @@ fn is_better((epoch, node): (Epoch, NodeId), (than, other): (Epoch, NodeId)) -> 
     epoch > than || (epoch == than && node < other)
 }
 
-fn has_vote(shared: &Shared, node: &Local) -> Result<bool, String> {
-    let member = identity::of(&shared.disk, &node.view(), node.id());
+fn has_vote(shared: &Shared, cluster: &Cluster) -> Result<bool, String> {
+    let member = identity::of(&shared.disk, &cluster.view(), cluster.id);
     member.map(|member| member.is_some()).map_err(|error| error.to_string())
 }
 
 /// This node never votes again under the number that it has.
-async fn give_up(shared: &Shared, node: &Local) -> Result<(), String> {
+async fn give_up(shared: &Shared, membership: &Membership) -> Result<(), String> {
     shared.end().await;
     let gone = Write { space: Space::Meta, row: Bytes::from_static(rows::VOTER), value: None };
-    let given_up = node.disk().write(vec![gone], Ack::Durable).done().await;
+    let given_up = membership.disk.write(vec![gone], Ack::Durable).done().await;
     given_up.map_err(|error| error.to_string())
 }
 
 async fn ask<T: DeserializeOwned>(
-    node: &Arc<Node>,
+    cluster: &Cluster,
     voter: NodeId,
     question: Question,
 ) -> Result<T, String> {
     let body = postcard::to_stdvec(&question).expect("plain data");
     let message = [&[VERSION][..], &body].concat().into();
-    let envelope = node.envelope(node.clock().now() + ANSWER_LIMIT, 0);
+    let envelope = cluster.envelope(cluster.clock.now() + ANSWER_LIMIT, 0);
     let request = Request::Raft(Message { message });
-    let call = node.transport().call(voter, Lane::Control, envelope, request);
+    let call = cluster.transport.call(voter, Lane::Control, envelope, request);
     match tokio::time::timeout(ANSWER_LIMIT, call).await {
         Ok(Ok((_, Reply::Raft(answer)))) => {
             postcard::from_bytes(&answer.message).map_err(|error| format!("no answer: {error}"))

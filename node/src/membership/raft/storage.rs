@@ -36,7 +36,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{Group, Line, LogId, Member, RaftEntry, StoredMembership, Vote};
 use crate::{
-    node::Node,
+    membership::Membership,
     storage::{Space, StoreError, Write, commit::Disk, meta},
 };
 
@@ -315,14 +315,14 @@ impl RaftLogStorage<Group> for LogStore {
 pub(super) struct Machine {
     disk: Arc<Disk>,
     /// Whom to tell; nobody in tests of the storage alone.
-    node: Weak<Node>,
+    membership: Weak<Membership>,
     applied: Applied,
     begun: Arc<OnceLock<()>>,
 }
 
 impl Machine {
-    pub(super) fn new(disk: Arc<Disk>, node: Weak<Node>, applied: Applied) -> Self {
-        let machine = Machine { disk, node, applied, begun: Arc::default() };
+    pub(super) fn new(disk: Arc<Disk>, membership: Weak<Membership>, applied: Applied) -> Self {
+        let machine = Machine { disk, membership, applied, begun: Arc::default() };
         machine.note_begun();
         machine
     }
@@ -359,8 +359,10 @@ impl Machine {
     /// Makes last what was applied, and lets the node follow.
     async fn settle(&self, passed: &[Passed]) -> Result<(), StorageError<u64>> {
         let writes = vec![kept(APPLIED, &self.applied)];
-        let settled = match (self.node.upgrade(), &self.applied.view) {
-            (Some(node), Some(view)) => node.adopt(View::clone(view), passed, writes).await,
+        let settled = match (self.membership.upgrade(), &self.applied.view) {
+            (Some(membership), Some(view)) => {
+                membership.adopt(View::clone(view), passed, writes).await
+            }
             (None, _) | (_, None) => self.disk.write(writes, Ack::Durable).done().await,
         };
         self.note_begun();

@@ -14,7 +14,10 @@ use openraft::{ChangeMembers, EmptyNode, ServerState};
 use tokio::time::Instant;
 
 use super::{AGREE_LIMIT, Line, Member, Metrics, Running, Shared, append, reach};
-use crate::{membership::NotProposed, node::Local};
+use crate::{
+    cluster::Cluster,
+    membership::{Membership, NotProposed},
+};
 
 /// How long a new voter may take to come up to date.
 const FOLLOW_LIMIT: Duration = Duration::from_secs(10);
@@ -25,35 +28,36 @@ const BEHIND_MAX: u64 = 8;
 /// Makes exactly these members the voters.
 pub(super) async fn set(
     shared: &Shared,
-    node: &Local,
+    membership: &Membership,
     mut voters: Vec<NodeId>,
 ) -> Result<(), NotProposed> {
     voters.sort_unstable();
     voters.dedup();
-    let view = node.view();
+    let view = membership.cluster.view();
     let members: BTreeSet<Member> =
         voters.iter().filter_map(|voter| Member::in_view(&view, *voter)).collect();
     if members.len() != voters.len() || voters.is_empty() || voters.len() > VOTERS_MAX {
         let reason = format!("{} of them, {} are members", voters.len(), members.len());
         return Err(atoll_ring::Rejected::BadVoters { reason }.into());
     }
-    let Some(running) = shared.running() else { return Err(super::ask_a_voter(node)) };
+    let Some(running) = shared.running() else { return Err(super::ask_a_voter(membership)) };
     let _turn = shared.exchanging.acquire().await.expect("it is never closed");
-    shared.leading(node, &running).await?;
-    exchange(node, &running, &members).await?;
+    shared.leading(membership, &running).await?;
+    exchange(&membership.cluster, &running, &members).await?;
     // a leader that has just voted itself out cannot; the next one does
-    if members.contains(&running.me) { tell(node, &running).await } else { Ok(()) }
+    if members.contains(&running.me) { tell(&membership.cluster, &running).await } else { Ok(()) }
 }
 
 /// If this node leads: brings group and view together again.
-pub(super) async fn mend(shared: &Shared, node: &Local, running: &Running) {
+pub(super) async fn mend(shared: &Shared, membership: &Membership, running: &Running) {
     let metrics = running.raft.metrics().borrow().clone();
-    if metrics.state != ServerState::Leader || !running.votes() || !reach(node).is_majority() {
+    if metrics.state != ServerState::Leader || !running.votes() || !reach(membership).is_majority()
+    {
         return;
     }
     let Ok(_turn) = shared.exchanging.try_acquire() else { return };
     let mended = async {
-        let view = node.view();
+        let view = membership.cluster.view();
         let (voters, is_joint) = voters_of(&metrics);
         let named = |members: &BTreeSet<Member>| -> Vec<NodeId> {
             let mut nodes: Vec<_> = members.iter().map(|member| member.node()).collect();
@@ -64,16 +68,18 @@ pub(super) async fn mend(shared: &Shared, node: &Local, running: &Running) {
         // in their present lives
         let now: BTreeSet<Member> =
             named(&voters).iter().filter_map(|voter| Member::in_view(&view, *voter)).collect();
-        let can_change = now
-            .iter()
-            .all(|member| voters.contains(member) || node.failure_detector().is_up(member.node()));
+        let can_change = now.iter().all(|member| {
+            voters.contains(member) || membership.cluster.failure_detector.is_up(member.node())
+        });
         if is_joint || (now != voters && !now.is_empty() && can_change) {
-            shared.leading(node, running).await?;
-            exchange(node, running, if is_joint { &voters } else { &now }).await?;
+            shared.leading(membership, running).await?;
+            exchange(&membership.cluster, running, if is_joint { &voters } else { &now }).await?;
         }
-        if named(&voters_of(&running.raft.metrics().borrow().clone()).0) != node.view().voters() {
-            shared.leading(node, running).await?;
-            tell(node, running).await?;
+        if named(&voters_of(&running.raft.metrics().borrow().clone()).0)
+            != membership.cluster.view().voters()
+        {
+            shared.leading(membership, running).await?;
+            tell(&membership.cluster, running).await?;
         }
         Ok::<(), NotProposed>(())
     };
@@ -90,22 +96,22 @@ fn voters_of(metrics: &Metrics) -> (BTreeSet<Member>, bool) {
 }
 
 /// Tells the ring who votes, if it does not know.
-async fn tell(node: &Local, running: &Running) -> Result<(), NotProposed> {
+async fn tell(cluster: &Cluster, running: &Running) -> Result<(), NotProposed> {
     let (members, _) = voters_of(&running.raft.metrics().borrow().clone());
     let mut voters: Vec<NodeId> = members.iter().map(|member| member.node()).collect();
     voters.sort_unstable();
     voters.dedup();
-    if node.view().voters() == voters {
+    if cluster.view().voters() == voters {
         return Ok(());
     }
-    let (at_ms, command) = (node.clock().wall_ms(), Command::Voters { voters });
+    let (at_ms, command) = (cluster.clock.wall_ms(), Command::Voters { voters });
     append(&running.raft, Line::Change { at_ms, command }).await??;
     Ok(())
 }
 
 /// From the present voters to these.
 async fn exchange(
-    node: &Local,
+    cluster: &Cluster,
     running: &Running,
     members: &BTreeSet<Member>,
 ) -> Result<(), NotProposed> {
@@ -118,7 +124,7 @@ async fn exchange(
         let added = raft.add_learner(*member, EmptyNode {}, false);
         agreed(tokio::time::timeout(AGREE_LIMIT, added).await)?;
     }
-    let until = node.clock().now() + FOLLOW_LIMIT;
+    let until = cluster.clock.now() + FOLLOW_LIMIT;
     for member in new.iter().map(|member| Member(*member)) {
         if !follows(running, member, until).await {
             let change = ChangeMembers::RemoveNodes(new);

@@ -18,19 +18,23 @@ use tokio::time::Instant;
 
 use super::gossip;
 use crate::{
-    membership::permissions,
-    node::{Local, Node, failed},
-    replica::stopping,
+    audit::AuditLog,
+    replica::{
+        LocalReplica,
+        permissions::{self, Permissions},
+        stopping,
+    },
+    request::failed,
     storage::commit::Ticket,
 };
 
 /// Answers a query. Nodes and operators are told who may do what, users what they may do themselves.
-pub(crate) fn all(node: &Local, query: &BucketsQuery, caller: &Caller) -> Reply {
-    let digest = node.buckets().digest();
+pub(crate) fn all(replica: &LocalReplica, query: &BucketsQuery, caller: &Caller) -> Reply {
+    let digest = replica.buckets.digest();
     if query.have == digest {
         return Reply::Buckets(BucketsReply { digest, registry: Bytes::new() });
     }
-    let mut registry = node.buckets().registry();
+    let mut registry = replica.buckets.registry();
     if !query.access {
         registry.set_access(Access::default()); // of which nothing is said
     } else if !caller.holder.roles.contains(Role::Node)
@@ -44,58 +48,60 @@ pub(crate) fn all(node: &Local, query: &BucketsQuery, caller: &Caller) -> Reply 
 
 /// Makes a change, or takes over what another node knows.
 pub(crate) async fn change(
-    node: Arc<Node>,
+    replica: Arc<LocalReplica>,
+    permissions: Arc<Permissions>,
     caller: Caller,
     asked: BucketChange,
     deadline: Instant,
 ) -> Reply {
-    if let Err(refusal) = permissions::may_change(&node, &caller, &asked.change) {
+    if let Err(refusal) = permissions::may_change(&permissions, &caller, &asked.change) {
         return failed(refusal);
     }
     let made = match &asked.change {
-        Change::Join => take_over(&node, &caller, &asked.registry).await,
-        Change::Access(change) => make_access(&node, change, asked.asked_ms, deadline).await,
+        Change::Join => take_over(&replica, permissions.audit(), &caller, &asked.registry).await,
+        Change::Access(change) => make_access(&replica, change, asked.asked_ms, deadline).await,
         Change::Create(_) | Change::Alter(..) | Change::Drop(_) => {
-            make(&node, &asked.change, deadline).await
+            make(&replica, &asked.change, deadline).await
         }
     };
     made.map_or_else(failed, Reply::BucketChanged)
 }
 
 async fn take_over(
-    node: &Local,
+    replica: &LocalReplica,
+    audit: Option<&AuditLog>,
     caller: &Caller,
     registry: &Bytes,
 ) -> Result<BucketChanged, Failure> {
-    let registry = Registry::decode(registry, node.view().bucket_n())
+    let registry = Registry::decode(registry, replica.cluster.view().bucket_n())
         .map_err(|error| Failure::refused(ErrorCode::Malformed, error.to_string()))?;
-    let (before, access) = (node.buckets().digest(), node.buckets().access().borrow().clone());
-    let kept = node.buckets().join(registry, node.clock().wall_ms());
-    if let Some(log) = node.audit()
-        && *node.buckets().access().borrow() != access
+    let (before, access) = (replica.buckets.digest(), replica.buckets.access().borrow().clone());
+    let kept = replica.buckets.join(registry, replica.clock.wall_ms());
+    if let Some(log) = audit
+        && *replica.buckets.access().borrow() != access
     {
         log.told(&caller.holder, caller.address, "tell of grants and revocations");
     }
     kept.done().await.map_err(|error| stopping(&error))?;
     Ok(BucketChanged {
         bucket: BucketId([0; 16]),
-        changed: before != node.buckets().digest(),
-        known: vec![node.id().0],
+        changed: before != replica.buckets.digest(),
+        known: vec![replica.cluster.id.0],
         missing: Vec::new(),
     })
 }
 
 async fn make(
-    node: &Arc<Node>,
+    replica: &LocalReplica,
     change: &Change,
     deadline: Instant,
 ) -> Result<BucketChanged, Failure> {
-    node.takes_change(matches!(change, Change::Drop(_)))?;
-    let (me, replicas) = (node.id().0, node.view().replicas());
+    replica.takes_change(matches!(change, Change::Drop(_)))?;
+    let (me, replicas) = (replica.cluster.id.0, replica.cluster.view().replicas());
     if matches!(change, Change::Create(_)) {
-        node.buckets().make_room();
+        replica.buckets.make_room();
     }
-    let made = node.buckets().change(|registry| {
+    let made = replica.buckets.change(|registry| {
         let (bucket, changed) = match change {
             Change::Create(wanted) => registry.create(wanted, replicas, me)?,
             Change::Alter(bucket, alteration) => {
@@ -107,46 +113,46 @@ async fn make(
         Ok(((bucket, changed), changed.then_some(bucket)))
     });
     let ((bucket, changed), kept) = made.map_err(|refused| failure(&refused))?;
-    tell(node, bucket, changed, kept, deadline).await
+    tell(replica, bucket, changed, kept, deadline).await
 }
 
 async fn make_access(
-    node: &Arc<Node>,
+    replica: &LocalReplica,
     change: &AccessChange,
     asked_ms: u64,
     deadline: Instant,
 ) -> Result<BucketChanged, Failure> {
-    let (me, now) = (node.id().0, node.clock().wall_ms());
+    let (me, now) = (replica.cluster.id.0, replica.clock.wall_ms());
     // which certificates were signed until now is a matter of the clock where they are signed, not of ours
     let until = if asked_ms > 0 { asked_ms } else { now };
     if asked_ms == 0 && matches!(change, AccessChange::Revoke(_)) {
-        node.hybrid_clock().check(node.id(), &**node.clock())?;
+        replica.cluster.hybrid_clock.check(replica.cluster.id, &*replica.clock)?;
     }
     if until.abs_diff(now) > REVOKED_AHEAD_MS_MAX {
         let detail = format!(
             "the clocks of {} and of whoever asks are {} hours apart; set the one that is wrong",
-            node.id(),
+            replica.cluster.id,
             until.abs_diff(now) / 3_600_000
         );
         return Err(Failure::refused(ErrorCode::ClockOff, detail));
     }
-    let made = node.buckets().change_access(|access| access.change(change, me, until));
+    let made = replica.buckets.change_access(|access| access.change(change, me, until));
     let refused = |why: BadGrant| Failure::refused(ErrorCode::BadGrant, why.to_string());
     let (changed, kept) = made.map_err(refused)?;
-    tell(node, BucketId([0; 16]), changed, kept, deadline).await
+    tell(replica, BucketId([0; 16]), changed, kept, deadline).await
 }
 
 /// Waits until a change is kept, and tells everybody within reach.
 async fn tell(
-    node: &Arc<Node>,
+    replica: &LocalReplica,
     bucket: BucketId,
     changed: bool,
     kept: Ticket,
     deadline: Instant,
 ) -> Result<BucketChanged, Failure> {
     kept.done().await.map_err(|error| stopping(&error))?;
-    let (mut known, missing) = gossip::tell_all(node, deadline).await;
-    known.push(node.id().0);
+    let (mut known, missing) = gossip::tell_all(replica, deadline).await;
+    known.push(replica.cluster.id.0);
     known.sort_unstable();
     Ok(BucketChanged { bucket, changed, known, missing })
 }

@@ -19,10 +19,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::{sync::Semaphore, time::Instant};
 
-use crate::{
-    node::{Local, Node},
-    threads::Scope,
-};
+use crate::{cluster::Cluster, replica::LocalReplica, threads::Scope};
 
 /// How long a peer may take to take over or to send a registry.
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
@@ -84,58 +81,66 @@ impl Gossip {
 }
 
 /// Tells every other member what is known here. Gives those who know it too now, on stable storage, and those who may not.
-pub(super) async fn tell_all(node: &Arc<Node>, deadline: Instant) -> (Vec<u32>, Vec<u32>) {
-    let registry: Bytes = node.buckets().registry().encode().into();
-    let until = deadline.min(node.clock().now() + ANSWER_LIMIT);
-    let told = node.others().into_iter().map(|peer| tell(node, peer, registry.clone(), until));
+pub(super) async fn tell_all(replica: &LocalReplica, deadline: Instant) -> (Vec<u32>, Vec<u32>) {
+    let registry: Bytes = replica.buckets.registry().encode().into();
+    let until = deadline.min(replica.clock.now() + ANSWER_LIMIT);
+    let told = replica
+        .cluster
+        .others()
+        .into_iter()
+        .map(|peer| tell(&replica.cluster, peer, registry.clone(), until));
     let (known, missing): (Vec<_>, Vec<_>) =
         join_all(told).await.into_iter().partition(|(_, knows)| *knows);
     let ids = |peers: Vec<(NodeId, bool)>| peers.into_iter().map(|(peer, _)| peer.0).collect();
     (ids(known), ids(missing))
 }
 
-async fn tell(node: &Arc<Node>, peer: NodeId, registry: Bytes, until: Instant) -> (NodeId, bool) {
-    if node.failure_detector().is_down(peer) {
+async fn tell(cluster: &Cluster, peer: NodeId, registry: Bytes, until: Instant) -> (NodeId, bool) {
+    if cluster.failure_detector.is_down(peer) {
         return (peer, false);
     }
     let request =
         Request::BucketChange(BucketChange { change: Change::Join, asked_ms: 0, registry });
-    let reply = ask(node, peer, request, until).await;
+    let reply = ask(cluster, peer, request, until).await;
     (peer, matches!(reply, Some(Reply::BucketChanged(_))))
 }
 
 /// A peer has said in one number what it knows.
-pub(crate) fn heard(node: &Arc<Node>, peer: NodeId, digest: u64) {
-    if digest == node.buckets().digest() {
+pub(crate) fn heard(replica: &Arc<LocalReplica>, peer: NodeId, digest: u64) {
+    if digest == replica.buckets.digest() {
         return;
     }
-    let gossip = &node.buckets().gossip;
+    let gossip = &replica.buckets.gossip;
     if !gossip.pulling.lock().expect("no panic holds it").insert(peer) {
         return;
     }
-    let pulls = node.clone();
-    node.spawn(async move {
-        pull(&pulls, peer, pulls.clock().now() + ANSWER_LIMIT).await;
-        let gossip = &pulls.buckets().gossip;
+    let pulls = replica.clone();
+    replica.cluster.tasks.spawn(async move {
+        pull(&pulls, peer, pulls.clock.now() + ANSWER_LIMIT).await;
+        let gossip = &pulls.buckets.gossip;
         gossip.pulling.lock().expect("no panic holds it").remove(&peer);
     });
 }
 
 /// Takes over what a peer knows. Whether it has answered; what it said is on stable storage then.
-pub(crate) async fn pull(node: &Arc<Node>, peer: NodeId, until: Instant) -> bool {
-    let have = node.buckets().digest();
+pub(crate) async fn pull(replica: &LocalReplica, peer: NodeId, until: Instant) -> bool {
+    let have = replica.buckets.digest();
     let asked = Request::Buckets(BucketsQuery { have, access: true });
-    let Some(Reply::Buckets(known)) = ask(node, peer, asked, until).await else { return false };
-    take_over(node, peer, &known).await
+    let Some(Reply::Buckets(known)) = ask(&replica.cluster, peer, asked, until).await else {
+        return false;
+    };
+    take_over(replica, peer, &known).await
 }
 
 /// Joins what a peer has said. Whether that was possible; it is on stable storage then.
-pub(crate) async fn take_over(node: &Local, peer: NodeId, known: &Buckets) -> bool {
+pub(crate) async fn take_over(replica: &LocalReplica, peer: NodeId, known: &Buckets) -> bool {
     if known.registry.is_empty() {
         return true;
     }
-    match Registry::decode(&known.registry, node.view().bucket_n()) {
-        Ok(registry) => node.buckets().join(registry, node.clock().wall_ms()).done().await.is_ok(),
+    match Registry::decode(&known.registry, replica.cluster.view().bucket_n()) {
+        Ok(registry) => {
+            replica.buckets.join(registry, replica.clock.wall_ms()).done().await.is_ok()
+        }
         Err(error) => {
             tracing::warn!(%peer, %error, "sent buckets that cannot be taken over");
             false
@@ -144,19 +149,23 @@ pub(crate) async fn take_over(node: &Local, peer: NodeId, known: &Buckets) -> bo
 }
 
 /// Takes over what every other member within reach knows.
-pub(crate) async fn pull_all(node: &Arc<Node>, until: Instant) {
-    let others = node.others().into_iter().filter(|peer| !node.failure_detector().is_down(*peer));
-    join_all(others.map(|peer| pull(node, peer, until))).await;
+pub(crate) async fn pull_all(replica: &LocalReplica, until: Instant) {
+    let others = replica
+        .cluster
+        .others()
+        .into_iter()
+        .filter(|peer| !replica.cluster.failure_detector.is_down(*peer));
+    join_all(others.map(|peer| pull(replica, peer, until))).await;
 }
 
 /// Somebody speaks of a bucket that this node may never have heard of: asks the others, unless that was done a moment ago.
 /// Never for long and not past the deadline.
-pub(crate) async fn learn(node: &Arc<Node>, bucket: BucketId, deadline: Instant) {
-    let gossip = &node.buckets().gossip;
+pub(crate) async fn learn(replica: &LocalReplica, bucket: BucketId, deadline: Instant) {
+    let gossip = &replica.buckets.gossip;
     let needless =
-        || !node.buckets().is_unheard_of(bucket) || gossip.was_asked(bucket, node.clock().now());
+        || !replica.buckets.is_unheard_of(bucket) || gossip.was_asked(bucket, replica.clock.now());
     let Ok(_place) = gossip.waiting.try_acquire() else { return };
-    let until = deadline.min(node.clock().now() + LEARN_LIMIT);
+    let until = deadline.min(replica.clock.now() + LEARN_LIMIT);
     let asking = async {
         if needless() {
             return;
@@ -165,22 +174,22 @@ pub(crate) async fn learn(node: &Arc<Node>, bucket: BucketId, deadline: Instant)
         if needless() {
             return; // whoever was first has asked for us too
         }
-        Scope::Node.around(pull_all(node, until)).await;
-        if node.buckets().is_unheard_of(bucket) {
-            gossip.note_asked(bucket, node.clock().now());
+        Scope::Node.around(pull_all(replica, until)).await;
+        if replica.buckets.is_unheard_of(bucket) {
+            gossip.note_asked(bucket, replica.clock.now());
         }
         tokio::time::sleep(NEXT_ROUND).await;
     };
     let _ = tokio::time::timeout_at(until, asking).await;
 }
 
-async fn ask(node: &Arc<Node>, peer: NodeId, request: Request, until: Instant) -> Option<Reply> {
-    let envelope = node.envelope(until, 0);
-    let call = node.transport().call(peer, Lane::Control, envelope, request);
+async fn ask(cluster: &Cluster, peer: NodeId, request: Request, until: Instant) -> Option<Reply> {
+    let envelope = cluster.envelope(until, 0);
+    let call = cluster.transport.call(peer, Lane::Control, envelope, request);
     let result = tokio::time::timeout_at(until, call).await.ok()?;
-    node.failure_detector().learn(peer, &result);
+    cluster.failure_detector.learn(peer, &result);
     let (epoch, reply) = result.ok()?;
-    node.heard_epoch(peer, epoch);
+    cluster.heard_epoch(peer, epoch);
     if let Reply::Failed(failure) = &reply {
         tracing::debug!(%peer, %failure, "said nothing of buckets");
     }

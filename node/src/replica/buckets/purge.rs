@@ -10,8 +10,8 @@ use bytes::Bytes;
 
 use super::{State, of_row};
 use crate::{
-    node::{Local, Node},
-    replica,
+    replica::{self, LocalReplica},
+    request::activity::Activity,
     storage::{Space, StoreError, rows},
 };
 
@@ -22,69 +22,69 @@ const PAGE: usize = 256;
 const REST: Duration = Duration::from_millis(20);
 
 /// Removes whatever is left of dropped buckets, as drops become known. For ever.
-pub(crate) async fn watch(node: Arc<Node>) {
+pub(crate) async fn watch(replica: Arc<LocalReplica>, activity: Arc<Activity>) {
     loop {
-        let dropped = node.buckets().dropped.notified();
+        let dropped = replica.buckets.dropped.notified();
         tokio::pin!(dropped);
         dropped.as_mut().enable(); // before looking, or one in between would be missed
-        let any = node.buckets().read(|State { registry, .. }| {
+        let any = replica.buckets.read(|State { registry, .. }| {
             !registry.retired().is_empty() || registry.entries().any(|(_, entry)| entry.dropped)
         });
-        if any && purge(&node).await.is_err() {
+        if any && purge(&replica, &activity).await.is_err() {
             return; // the storage has failed, the node stops
         }
         dropped.await;
     }
 }
 
-async fn purge(node: &Local) -> Result<(), StoreError> {
+async fn purge(replica: &LocalReplica, activity: &Activity) -> Result<(), StoreError> {
     let mut gone = 0u64;
     let mut after: Option<Bytes> = None;
     loop {
-        let page = node.disk().scan_queued(Space::Digests, b"", after.as_deref(), PAGE)?;
+        let page = replica.disk.scan_queued(Space::Digests, b"", after.as_deref(), PAGE)?;
         let Some((last, _)) = page.last() else { break };
         after = Some(last.clone());
         for (row, _) in page {
-            if is_of_dropped(node, of_row(&row)) {
-                replica::remove(node, &row)?;
+            if is_of_dropped(replica, of_row(&row)) {
+                replica::remove(replica, &row)?;
                 gone += 1;
             }
         }
-        rest(node).await;
+        rest(replica, activity).await;
     }
-    for (row, damage) in node.doubt().keys() {
-        if is_of_dropped(node, of_row(&row)) {
-            node.doubt().key_compared(&row, damage).await?;
+    for (row, damage) in replica.doubt.keys() {
+        if is_of_dropped(replica, of_row(&row)) {
+            replica.doubt.key_compared(&row, damage).await?;
         }
     }
     let mut after: Option<Bytes> = None;
     loop {
-        let page = node.disk().scan(Space::Hints, b"", after.as_deref(), PAGE)?;
+        let page = replica.disk.scan(Space::Hints, b"", after.as_deref(), PAGE)?;
         let Some((last, _)) = page.last() else { break };
         after = Some(last.clone());
         for (row, value) in page {
-            if is_of_dropped(node, of_row(&rows::data_of_hint(&row))) {
-                node.hints().forget(&row, &value)?;
+            if is_of_dropped(replica, of_row(&rows::data_of_hint(&row))) {
+                replica.hints.forget(&row, &value)?;
                 gone += 1;
             }
         }
-        rest(node).await;
+        rest(replica, activity).await;
     }
-    node.disk().settled().done().await?;
-    node.disk_space().removed();
+    replica.disk.settled().done().await?;
+    replica.disk_space.removed();
     if gone > 0 {
-        node.disk().reclaim(); // else the space comes back with the next writes, and perhaps there are none
+        replica.disk.reclaim(); // else the space comes back with the next writes, and perhaps there are none
     }
     tracing::info!(rows = gone, "what was left of dropped buckets is gone");
     Ok(())
 }
 
-fn is_of_dropped(node: &Local, bucket: BucketId) -> bool {
-    node.buckets().is_dropped(bucket)
+fn is_of_dropped(replica: &LocalReplica, bucket: BucketId) -> bool {
+    replica.buckets.is_dropped(bucket)
 }
 
-async fn rest(node: &Local) {
-    if node.repair().is_busy(node.clock().now()) || node.disk().is_full() {
+async fn rest(replica: &LocalReplica, activity: &Activity) {
+    if activity.is_busy(replica.clock.now()) || replica.disk.is_full() {
         tokio::time::sleep(REST).await;
     }
     tokio::task::yield_now().await;

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use atoll_antientropy::{Agreed, State};
-use atoll_node::testing::mutation::{self, Mutation};
+use atoll_node::mutation::{self, Mutation};
 use atoll_paxos::{Change, Condition, Home, Memory, Phase, Record, Request as Wish};
 use atoll_ring::Command;
 use atoll_wire::{Effect, ErrorCode, Part, Replicate, Request, Transact, Write};

@@ -29,8 +29,8 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use tokio::{sync::Notify, time::Instant};
 
 use crate::{
+    mutation::{self, Mutation},
     storage::{Space, StoreError, Write, commit::Disk, meta, rows},
-    testing::mutation::{self, Mutation},
 };
 
 /// Keys in doubt by themselves, at most: their names are in memory. Past that a damaged record puts its whole partition in

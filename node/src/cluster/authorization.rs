@@ -20,7 +20,7 @@ use atoll_transport::Caller;
 use atoll_wire::{Envelope, ErrorCode, Failure, Request, Role};
 use tokio::time::Instant;
 
-use crate::node::Local;
+use crate::cluster::Cluster;
 
 /// How long strangers alone must have been heard before they are asked for a view. A node that starts hears members first.
 const STRANDED_AFTER: Duration = Duration::from_secs(5);
@@ -58,7 +58,7 @@ pub(crate) enum Verdict {
 
 /// Whether our view lets the sender ask for this. Clients are not nodes: what they may do is in their certificate alone.
 pub(crate) fn judge(
-    node: &Local,
+    cluster: &Cluster,
     caller: &Caller,
     envelope: &Envelope,
     request: &Request,
@@ -70,8 +70,8 @@ pub(crate) fn judge(
     let Some(peer) = caller.node else {
         return refused(ErrorCode::NotPermitted, "a node says who it is".into());
     };
-    let view = node.view();
-    match (Standing::of(&view, peer, || node.clock().wall_ms()), request) {
+    let view = cluster.view();
+    match (Standing::of(&view, peer, || cluster.clock.wall_ms()), request) {
         (Standing::Member, _)
         | (_, Request::Hello(_))
         | (Standing::Removed(_) | Standing::Invited, Request::View(_))
@@ -112,14 +112,14 @@ impl Stranded {
 }
 
 /// Whether this peer may tell us of a newer view.
-pub(crate) fn is_believed(node: &Local, peer: NodeId) -> bool {
-    let view = node.view();
+pub(crate) fn is_believed(cluster: &Cluster, peer: NodeId) -> bool {
+    let view = cluster.view();
     if view.member(peer).is_some() {
         return true;
     }
-    let others = node.others();
-    let up = others.iter().filter(|other| node.failure_detector().is_up(**other)).count();
-    let is_stranded = node.stranded().hears_stranger(node.clock().now(), up);
+    let others = cluster.others();
+    let up = others.iter().filter(|other| cluster.failure_detector.is_up(**other)).count();
+    let is_stranded = cluster.stranded.hears_stranger(cluster.clock.now(), up);
     is_stranded && !others.is_empty() && view.removed_since(peer).is_none()
 }
 

@@ -12,8 +12,7 @@ use atoll_ring::{MemberState, NodeId, Owners, Partition, View};
 
 use super::is_strong;
 use crate::{
-    node::Local,
-    replica::buckets::of_row,
+    replica::{LocalReplica, buckets::of_row},
     storage::{Space, StoreError, Write, summary::Summary},
 };
 
@@ -34,11 +33,11 @@ pub(crate) fn sources(view: &View, node: NodeId, partition: Partition, n: u8) ->
 }
 
 /// How many copies there are of strong keys, in any bucket.
-pub(crate) fn copies(node: &Local) -> Vec<u8> {
-    if !node.buckets().any_strong() {
+pub(crate) fn copies(replica: &LocalReplica) -> Vec<u8> {
+    if !replica.buckets.any_strong() {
         return Vec::new();
     }
-    let registry = node.buckets().registry();
+    let registry = replica.buckets.registry();
     let strong = registry.entries().filter(|(_, entry)| entry.definition.kind == Kind::Strong);
     let mut copies: Vec<u8> = strong.map(|(_, entry)| entry.definition.n).collect();
     copies.sort_unstable();
@@ -51,8 +50,8 @@ pub(crate) fn copies(node: &Local) -> Vec<u8> {
 ///
 /// Whoever enters has to copy, and no move ends before it has said so. So a node that has missed when it left, and when it was to enter again,
 /// finds itself among those who enter here at the latest.
-pub(crate) fn begin_empty(node: &Local, next: &View) -> Result<Vec<Write>, StoreError> {
-    let (copies, view, me) = (copies(node), node.view(), node.id());
+pub(crate) fn begin_empty(replica: &LocalReplica, next: &View) -> Result<Vec<Write>, StoreError> {
+    let (copies, view, me) = (copies(replica), replica.cluster.view(), replica.cluster.id);
     let mut writes = Vec::new();
     if copies.is_empty() {
         return Ok(writes);
@@ -70,15 +69,15 @@ pub(crate) fn begin_empty(node: &Local, next: &View) -> Result<Vec<Write>, Store
         let mut after = None;
         loop {
             let prefix = partition.0.to_be_bytes();
-            let page = node.disk().scan_queued(Space::Digests, &prefix, after.as_deref(), PAGE)?;
+            let page = replica.disk.scan_queued(Space::Digests, &prefix, after.as_deref(), PAGE)?;
             let Some((last, _)) = page.last() else { break };
             after = Some(last.clone());
             for (row, said) in page {
                 let bucket = of_row(&row);
-                let n = node.buckets().copies(bucket);
-                if is_strong(node, bucket) && is_new(partition, n) {
+                let n = replica.buckets.copies(bucket);
+                if is_strong(replica, bucket) && is_new(partition, n) {
                     // the tree has to forget them too, or the copy that follows finds nothing missing
-                    node.repair().trees.update(&row, Some(Summary::read(&said)), None);
+                    replica.trees.update(&row, Some(Summary::read(&said)), None);
                     let gone = |space| Write { space, row: row.clone(), value: None };
                     writes.extend([gone(Space::Data), gone(Space::Digests)]);
                 }

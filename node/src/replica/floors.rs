@@ -10,6 +10,7 @@
 
 use std::{
     collections::BTreeMap,
+    ops::RangeInclusive,
     sync::{Arc, Mutex, MutexGuard},
 };
 
@@ -18,12 +19,11 @@ use atoll_ring::{NodeId, Partition, View};
 use atoll_wire::{Ack, ErrorCode, Failure, Shard, ShardFloors};
 use bytes::Bytes;
 
-use super::{owns, shards_of};
+use super::LocalReplica;
 use crate::{
-    node::Local,
+    mutation::{self, Mutation},
     replica::buckets::of_row,
     storage::{Space, StoreError, Write, commit::Disk, meta, rows},
-    testing::mutation::{self, Mutation},
 };
 
 /// The floors of a node.
@@ -55,15 +55,15 @@ pub(crate) struct KeyFloor {
 
 impl KeyFloor {
     /// Of the key in this row. Ask after the record was read: reading may find it damaged.
-    pub(crate) fn of(node: &Local, row: &Bytes) -> KeyFloor {
-        let tables = node.floors().tables();
+    pub(crate) fn of(replica: &LocalReplica, row: &Bytes) -> KeyFloor {
+        let tables = replica.floors.tables();
         if tables.held.is_empty() && tables.awaited.is_empty() {
             return KeyFloor::default();
         }
-        let Some(shard) = shard_of(node, row) else { return KeyFloor::default() };
+        let Some(shard) = shard_of(replica, row) else { return KeyFloor::default() };
         let mut floor = KeyFloor::default();
         if let Some(held) = tables.held.get(&shard) {
-            match node.doubt().covers_key(row) && !mutation::is_on(Mutation::DamagedIsCollected) {
+            match replica.doubt.covers_key(row) && !mutation::is_on(Mutation::DamagedIsCollected) {
                 true => floor.awaited = held.clone(),
                 false => floor.held = held.clone(),
             }
@@ -107,18 +107,18 @@ impl KeyFloor {
 }
 
 /// Whether a change with this event comes too late: a round has fenced it, and may have found it on no disk.
-pub(crate) fn is_fenced(node: &Local, row: &Bytes, event: &Dot) -> bool {
-    let tables = node.floors().tables();
+pub(crate) fn is_fenced(replica: &LocalReplica, row: &Bytes, event: &Dot) -> bool {
+    let tables = replica.floors.tables();
     let both = [&tables.fences, &tables.held];
     both.iter().any(|floors| !floors.is_empty())
-        && shard_of(node, row).is_some_and(|shard| {
+        && shard_of(replica, row).is_some_and(|shard| {
             both.iter().filter_map(|floors| floors.get(&shard)).any(|floor| floor.contains(event))
         })
 }
 
 /// The shard of a row; none if tombstones of its bucket are not collected.
-pub(super) fn shard_of(node: &Local, row: &Bytes) -> Option<Shard> {
-    let bucket = node.buckets().known(of_row(row))?;
+pub(crate) fn shard_of(replica: &LocalReplica, row: &Bytes) -> Option<Shard> {
+    let bucket = replica.buckets.known(of_row(row))?;
     let shard = Shard { partition: rows::partition_of_data(row)?, copies: bucket.definition.n };
     bucket.definition.kind.is_collected().then_some(shard)
 }
@@ -154,23 +154,24 @@ impl Floors {
     }
 
     /// As [`atoll_wire::Collected::continuity`].
-    pub(super) fn continuity(&self, node: &Local) -> u64 {
-        let life = node.start_id() ^ (u64::from(node.incarnation()) << 16);
+    pub(crate) fn continuity(&self, replica: &LocalReplica) -> u64 {
+        let life =
+            replica.lifecycle.start_id() ^ (u64::from(replica.lifecycle.incarnation()) << 16);
         life.wrapping_add(self.tables().damages)
     }
 
     /// The floors of these partitions.
-    pub(super) fn between(&self, first: Partition, last: Partition) -> ShardFloors {
+    pub(crate) fn between(&self, first: Partition, last: Partition) -> ShardFloors {
         let tables = self.tables();
         let held = tables.held.range(shards_of(first, last));
         held.map(|(shard, floor)| (*shard, floor.clone())).collect()
     }
 
-    pub(super) fn of(&self, shard: Shard) -> Floor {
+    pub(crate) fn of(&self, shard: Shard) -> Floor {
         self.tables().held.get(&shard).cloned().unwrap_or_default()
     }
 
-    pub(super) fn raise(&self, floors: ShardFloors) {
+    pub(crate) fn raise(&self, floors: ShardFloors) {
         let mut tables = self.tables();
         let raise = |(shard, floor)| {
             let held = tables.held.entry(shard).or_default();
@@ -184,7 +185,7 @@ impl Floors {
     }
 
     /// Refuses changes under these floors from now on.
-    pub(super) fn fence(&self, floors: &ShardFloors) {
+    pub(crate) fn fence(&self, floors: &ShardFloors) {
         let mut tables = self.tables();
         for (shard, floor) in floors {
             tables.fences.entry(*shard).or_default().join(floor);
@@ -192,7 +193,7 @@ impl Floors {
     }
 
     /// Until the guard is dropped, unknown values under these floors are taken only from replicas that have the floor.
-    pub(super) fn await_floors(&self, floors: ShardFloors) -> Awaited<'_> {
+    pub(crate) fn await_floors(&self, floors: ShardFloors) -> Awaited<'_> {
         let mut tables = self.tables();
         tables.attempts += 1;
         let attempt = tables.attempts;
@@ -200,7 +201,7 @@ impl Floors {
         Awaited { floors: self, attempt }
     }
 
-    pub(super) fn drop_where(&self, is_void: impl Fn(Shard) -> bool) {
+    pub(crate) fn drop_where(&self, is_void: impl Fn(Shard) -> bool) {
         let mut writes = Vec::new();
         self.tables().held.retain(|shard, _| {
             if is_void(*shard) {
@@ -223,7 +224,7 @@ impl Floors {
 }
 
 /// See [`Floors::await_floors`].
-pub(super) struct Awaited<'a> {
+pub(crate) struct Awaited<'a> {
     floors: &'a Floors,
     attempt: u64,
 }
@@ -232,4 +233,14 @@ impl Drop for Awaited<'_> {
     fn drop(&mut self) {
         self.floors.tables().awaited.remove(&self.attempt);
     }
+}
+
+/// Whether a node is one of the owners of a shard.
+pub(crate) fn owns(view: &View, node: NodeId, shard: Shard) -> bool {
+    view.owners(shard.partition).first(shard.copies).contains(node)
+}
+
+/// All shards of these partitions, for a range of a map.
+pub(crate) fn shards_of(first: Partition, last: Partition) -> RangeInclusive<Shard> {
+    Shard { partition: first, copies: 0 }..=Shard { partition: last, copies: u8::MAX }
 }

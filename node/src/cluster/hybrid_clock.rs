@@ -18,11 +18,6 @@ use tokio::time::Instant;
 
 use crate::clock::Clock;
 
-/// How far a node's clock may be from the others': 500 ms unless its settings say otherwise. It bounds how far a late
-/// write of a clock that is behind can lose against an earlier one. Less asks for well-kept clocks. What a round trip may explain is
-/// not held against a clock.
-pub const CLOCK_BOUND: Duration = Duration::from_millis(500);
-
 /// The hybrid clock of a node.
 pub(crate) struct HybridClock {
     bound: Duration,

@@ -6,7 +6,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, OnceLock},
 };
 
 use atoll_transport::{Caller, Holder};
@@ -15,7 +15,7 @@ use atoll_wire::{
     Right, Role, Write, limits::RETIRED_BUCKETS_MAX,
 };
 
-use crate::node::Local;
+use crate::{audit::AuditLog, replica::buckets::Buckets};
 
 /// So many answers are remembered; then all are forgotten. Each takes about 50 bytes.
 const REMEMBERED_MAX: usize = 1 << 14;
@@ -24,9 +24,36 @@ const REMEMBERED_MAX: usize = 1 << 14;
 /// ([`atoll_wire::limits::BUCKETS_MAX`]), so nobody but an operator may use up more than an eighth.
 const BUCKETS_PER_GRANT_MAX: usize = 128;
 
-/// What users may do with buckets, as far as it was asked for since the grants changed.
-#[derive(Default)]
-pub(crate) struct Permissions(Mutex<Remembered>);
+/// Checks the permissions of users, and records refusals in the audit log.
+pub(crate) struct Permissions {
+    buckets: Arc<Buckets>,
+    /// What users may do with buckets, as far as it was asked for since the grants changed.
+    remembered: Mutex<Remembered>,
+    /// Set only if the node runs as its own process.
+    audit: OnceLock<AuditLog>,
+}
+
+impl Permissions {
+    pub(crate) fn new(buckets: Arc<Buckets>) -> Self {
+        Permissions { buckets, remembered: Mutex::default(), audit: OnceLock::new() }
+    }
+
+    /// Notes what operators do, and who is refused, from now on.
+    pub(crate) fn audit_in(&self, log: AuditLog) {
+        let _ = self.audit.set(log);
+    }
+
+    pub(crate) fn audit(&self) -> Option<&AuditLog> {
+        self.audit.get()
+    }
+
+    /// Somebody may not do something.
+    pub(crate) fn note_refused(&self, caller: &Caller, what: &str, refusal: &Failure) {
+        if let Some(log) = self.audit() {
+            log.refused(&caller.holder, caller.address, what, &refusal.detail);
+        }
+    }
+}
 
 #[derive(Default)]
 struct Remembered {
@@ -36,7 +63,7 @@ struct Remembered {
 
 /// Whether this user may do this with a bucket. Nodes act for users whom others have let in.
 pub(crate) fn may(
-    node: &Local,
+    permissions: &Permissions,
     caller: &Caller,
     right: Right,
     bucket: BucketId,
@@ -45,21 +72,21 @@ pub(crate) fn may(
     if who.roles.contains(Role::Operator) || who.roles.contains(Role::Node) {
         return Ok(());
     }
-    let access = node.buckets().access().borrow().clone();
-    let mut remembered = node.permissions().0.lock().expect("no panic holds it");
+    let access = permissions.buckets.access().borrow().clone();
+    let mut remembered = permissions.remembered.lock().expect("no panic holds it");
     if !Arc::ptr_eq(&remembered.by, &access) || remembered.rights.len() >= REMEMBERED_MAX {
         *remembered = Remembered { by: access.clone(), rights: BTreeMap::new() };
     }
     if remembered.rights.get(&(who.id, bucket)).is_some_and(|held| *held >= Some(right)) {
         return Ok(()); // nearly always
     }
-    let Some(entry) = node.buckets().known(bucket) else {
+    let Some(entry) = permissions.buckets.known(bucket) else {
         return Ok(()); // one that nobody knows is refused as such
     };
     let name = entry.definition.name.as_str();
     let held = access.right(&who.name, name);
     remembered.rights.insert((who.id, bucket), held);
-    if held >= Some(right) { Ok(()) } else { Err(missing(node, caller, right, name)) }
+    if held >= Some(right) { Ok(()) } else { Err(missing(permissions, caller, right, name)) }
 }
 
 /// The same change, with whose it is. Only nodes are believed what they say of that.
@@ -71,16 +98,20 @@ pub(crate) fn of_user(caller: &Caller, asked: Write) -> Write {
 }
 
 /// Whether this user may make this change of buckets.
-pub(crate) fn may_change(node: &Local, caller: &Caller, change: &Change) -> Result<(), Failure> {
+pub(crate) fn may_change(
+    permissions: &Permissions,
+    caller: &Caller,
+    change: &Change,
+) -> Result<(), Failure> {
     let who = &caller.holder;
     match change {
         Change::Join => Ok(()),
         Change::Alter(bucket, _) | Change::Drop(bucket) => {
-            may(node, caller, Right::Manage, *bucket)
+            may(permissions, caller, Right::Manage, *bucket)
         }
         Change::Create(_) if who.roles.contains(Role::Operator) => Ok(()),
         Change::Create(wanted) => {
-            let registry = node.buckets().registry();
+            let registry = permissions.buckets.registry();
             let (access, name) = (registry.access(), wanted.name.as_str());
             if access.right(&who.name, name).is_some() && registry.resolve(name).is_ok() {
                 return Ok(()); // nothing is made: it is there as wanted, or that is the answer
@@ -99,7 +130,7 @@ pub(crate) fn may_change(node: &Local, caller: &Caller, change: &Change) -> Resu
             let reasons = access.reasons(&who.name, name);
             let fewest = reasons.filter(|(right, _)| *right == Right::Manage);
             match fewest.map(|(_, grant)| made(grant)).min() {
-                None => Err(missing(node, caller, Right::Manage, name)),
+                None => Err(missing(permissions, caller, Right::Manage, name)),
                 Some(made) if made >= BUCKETS_PER_GRANT_MAX => {
                     let detail = format!(
                         "the grant by which {} may make `{name}` has {made} buckets, and no grant may have more \
@@ -138,7 +169,7 @@ fn revokes_others(who: &Holder, certificates: &Certificates) -> Result<(), Failu
     }
 }
 
-fn missing(node: &Local, caller: &Caller, right: Right, bucket: &str) -> Failure {
+fn missing(permissions: &Permissions, caller: &Caller, right: Right, bucket: &str) -> Failure {
     let name = &caller.holder.name;
     // whoever made the bucket chose its name, and an operator will copy this
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
@@ -150,6 +181,6 @@ fn missing(node: &Local, caller: &Caller, right: Right, bucket: &str) -> Failure
         "{name} may not {right} the bucket `{bucket}`; an operator can allow it: atoll cluster grant {name} {right} {word}"
     );
     let refusal = Failure::refused(ErrorCode::NotPermitted, detail);
-    node.note_refused(caller, right.word(), &refusal);
+    permissions.note_refused(caller, right.word(), &refusal);
     refusal
 }

@@ -1,8 +1,8 @@
 //! Request tracing: requests of which somebody wants to see each step.
 //!
-//! Tracing is asked for in the envelope, request by request. Whoever works on one says [`Node::note`] where something has
+//! Tracing is asked for in the envelope, request by request. Whoever works on one says [`Traces::note`] where something has
 //! happened; for all other requests that is a comparison of two bytes. What other nodes have noted comes with their answers
-//! ([`Node::note_of_others`]). When the answer leaves, the trace goes along in its receipt.
+//! ([`Traces::note_of_others`]). When the answer leaves, the trace goes along in its receipt.
 //!
 //! A node traces at most [`TRACES_MAX`] requests at a time; of any beyond that it notes nothing, and says so.
 
@@ -19,8 +19,8 @@ use atoll_wire::{Deed, Reply, Step, Trace};
 use tokio::time::Instant;
 
 use crate::{
-    coordinate::micros,
-    node::{Due, Local, Node},
+    clock::Clock,
+    request::{Due, micros},
 };
 
 /// Requests that a node traces at the same time. A trace takes up to 5 KiB while its request is under way; tracing is for
@@ -39,13 +39,44 @@ pub(crate) enum Traced {
 }
 
 /// The traces of requests under way.
-#[derive(Default)]
 pub(crate) struct Traces {
+    id: NodeId,
+    clock: Arc<dyn Clock>,
     next: AtomicU64,
     live: Mutex<BTreeMap<u64, (Instant, Trace)>>,
 }
 
 impl Traces {
+    pub(crate) fn new(id: NodeId, clock: Arc<dyn Clock>) -> Self {
+        Traces { id, clock, next: AtomicU64::new(0), live: Mutex::default() }
+    }
+
+    /// Something has happened to a request.
+    pub(crate) fn note(&self, due: Due, deed: Deed) {
+        self.note_as(due.traced, deed, None);
+    }
+
+    /// Something has happened between us and another node.
+    pub(crate) fn note_with(&self, due: Due, deed: Deed, peer: NodeId) {
+        self.note_as(due.traced, deed, Some(peer));
+    }
+
+    fn note_as(&self, traced: Traced, deed: Deed, peer: Option<NodeId>) {
+        let Traced::As(number) = traced else { return };
+        let now = self.clock.now();
+        let (node, peer) = (self.id.0, peer.map(|peer| peer.0));
+        self.change(number, |trace, began| {
+            trace.push(Step { node, micros: micros(began, now), deed, peer });
+        });
+    }
+
+    /// What another node has noted of a request.
+    pub(crate) fn note_of_others(&self, due: Due, theirs: Option<Box<Trace>>) {
+        if let (Traced::As(number), Some(theirs)) = (due.traced, theirs) {
+            self.change(number, |trace, _| trace.absorb(*theirs));
+        }
+    }
+
     fn begin(&self, now: Instant) -> Traced {
         let mut live = self.live.lock().expect("no panic holds it");
         if live.len() >= TRACES_MAX {
@@ -71,17 +102,17 @@ impl Traces {
 
 /// A request that is traced, until its answer leaves or nobody waits for it any more.
 pub(crate) struct Tracing {
-    node: Arc<Node>,
+    traces: Arc<Traces>,
     traced: Traced,
 }
 
 impl Tracing {
     /// Begins with a request that came at this time.
-    pub(crate) fn begin(node: &Arc<Node>, arrived: Instant) -> Self {
-        let tracing = Tracing { node: node.clone(), traced: node.traces().begin(arrived) };
+    pub(crate) fn begin(traces: &Arc<Traces>, arrived: Instant) -> Self {
+        let tracing = Tracing { traces: traces.clone(), traced: traces.begin(arrived) };
         if let Traced::As(number) = tracing.traced {
-            let step = Step { node: node.id().0, micros: 0, deed: Deed::Arrived, peer: None };
-            node.traces().change(number, |trace, _| trace.push(step));
+            let step = Step { node: traces.id.0, micros: 0, deed: Deed::Arrived, peer: None };
+            traces.change(number, |trace, _| trace.push(step));
         }
         tracing
     }
@@ -93,11 +124,11 @@ impl Tracing {
 
     /// The answer, with what was noted.
     pub(crate) fn end(self, mut reply: Reply) -> Reply {
-        self.node.note_as(self.traced, Deed::Replied, None);
+        self.traces.note_as(self.traced, Deed::Replied, None);
         let own = match self.traced {
-            Traced::As(number) => self.node.traces().end(number).unwrap_or_default(),
+            Traced::As(number) => self.traces.end(number).unwrap_or_default(),
             Traced::No | Traced::NoRoom => {
-                Trace { untraced: vec![self.node.id().0], ..Trace::default() }
+                Trace { untraced: vec![self.traces.id.0], ..Trace::default() }
             }
         };
         if let Some(place) = place_in(&mut reply) {
@@ -112,7 +143,7 @@ impl Tracing {
 impl Drop for Tracing {
     fn drop(&mut self) {
         if let Traced::As(number) = self.traced {
-            drop(self.node.traces().end(number));
+            drop(self.traces.end(number));
         }
     }
 }
@@ -152,33 +183,5 @@ fn place_in(reply: &mut Reply) -> Option<&mut Option<Box<Trace>>> {
         | Reply::Recalled(_)
         | Reply::Differing(_)
         | Reply::Unmatched(_) => None,
-    }
-}
-
-impl Local {
-    /// Something has happened to a request.
-    pub(crate) fn note(&self, due: Due, deed: Deed) {
-        self.note_as(due.traced, deed, None);
-    }
-
-    /// Something has happened between us and another node.
-    pub(crate) fn note_with(&self, due: Due, deed: Deed, peer: NodeId) {
-        self.note_as(due.traced, deed, Some(peer));
-    }
-
-    fn note_as(&self, traced: Traced, deed: Deed, peer: Option<NodeId>) {
-        let Traced::As(number) = traced else { return };
-        let now = self.clock().now();
-        let (node, peer) = (self.id().0, peer.map(|peer| peer.0));
-        self.traces().change(number, |trace, began| {
-            trace.push(Step { node, micros: micros(began, now), deed, peer });
-        });
-    }
-
-    /// What another node has noted of a request.
-    pub(crate) fn note_of_others(&self, due: Due, theirs: Option<Box<Trace>>) {
-        if let (Traced::As(number), Some(theirs)) = (due.traced, theirs) {
-            self.traces().change(number, |trace, _| trace.absorb(*theirs));
-        }
     }
 }

@@ -3,12 +3,12 @@
 
 use std::{sync::Mutex, time::Duration};
 
-use atoll_ring::{Epoch, NodeId, Update};
+use atoll_ring::{Entry, Epoch, NodeId, Update, View};
 use atoll_wire::{Lane, Reply, Request, ViewQuery};
 use tokio::{sync::Notify, time::Instant};
 
 use crate::{
-    node::{Local, Node},
+    cluster::Cluster,
     storage::{Space, meta, rows},
 };
 
@@ -35,17 +35,18 @@ impl CatchUp {
     }
 }
 
-/// Asks whoever is ahead, for ever.
-pub(crate) async fn follow(node: std::sync::Arc<Node>) {
+/// Waits until a peer is ahead and fetches its view. Returns the view and, if the peer sent them,
+/// the log entries that led to it.
+pub(crate) async fn next_view(cluster: &Cluster) -> (View, Vec<Entry>) {
     loop {
-        let ahead = node.catch_up().ahead.lock().expect("no panic holds it").take();
-        let Some((epoch, peer)) = ahead.filter(|(epoch, _)| *epoch > node.view().epoch()) else {
-            node.catch_up().heard.notified().await;
+        let ahead = cluster.catch_up.ahead.lock().expect("no panic holds it").take();
+        let Some((epoch, peer)) = ahead.filter(|(epoch, _)| *epoch > cluster.view().epoch()) else {
+            cluster.catch_up.heard.notified().await;
             continue;
         };
-        let envelope = node.envelope(node.clock().now() + ANSWER_LIMIT, 0);
-        let asked = Request::View(ViewQuery { have: node.view().epoch().0 });
-        let call = node.transport().call(peer, Lane::Control, envelope, asked);
+        let envelope = cluster.envelope(cluster.clock.now() + ANSWER_LIMIT, 0);
+        let asked = Request::View(ViewQuery { have: cluster.view().epoch().0 });
+        let call = cluster.transport.call(peer, Lane::Control, envelope, asked);
         let Ok(Ok((_, Reply::View(reply)))) = tokio::time::timeout(ANSWER_LIMIT, call).await else {
             continue; // whoever is ahead says so again
         };
@@ -53,40 +54,37 @@ pub(crate) async fn follow(node: std::sync::Arc<Node>) {
             tracing::warn!(%peer, %epoch, "sent something that is no view");
             continue;
         };
-        let view = match node.view().follow(&update) {
+        let view = match cluster.view().follow(&update) {
             Ok(view) => view,
             Err(why) => {
                 tracing::warn!(%peer, %epoch, %why, "sent an update that does not fit");
                 continue;
             }
         };
-        let passed = match &update {
-            Update::Entries(entries) => &entries[..],
-            Update::View(_) => &[],
+        return match update {
+            Update::Entries(entries) => (view, entries),
+            Update::View(_) => (view, Vec::new()),
         };
-        if node.adopt(view, passed, Vec::new()).await.is_err() {
-            return; // the storage has failed, the node stops
-        }
     }
 }
 
 /// What brings whoever has this epoch up to ours.
-pub(crate) fn update(node: &Local, have: Epoch) -> Update {
+pub(crate) fn update(cluster: &Cluster, have: Epoch) -> Update {
     let passed = |epoch| {
         let row = rows::passed(epoch);
-        let value = node.disk().get(Space::Meta, &row).ok().flatten()?;
+        let value = cluster.disk.get(Space::Meta, &row).ok().flatten()?;
         postcard::from_bytes(&meta::open(&row, &value).ok()?).ok()
     };
-    Update::since(&node.view(), passed, have)
+    Update::since(&cluster.view(), passed, have)
 }
 
 /// Waits until our view is at least of this epoch. False if time was over before.
-pub(crate) async fn reached(node: &Node, epoch: Epoch, deadline: Instant) -> bool {
+pub(crate) async fn reached(cluster: &Cluster, epoch: Epoch, deadline: Instant) -> bool {
     loop {
-        let changed = node.catch_up().changed.notified();
+        let changed = cluster.catch_up.changed.notified();
         tokio::pin!(changed);
         changed.as_mut().enable(); // before looking, or a change in between would be missed
-        if node.view().epoch() >= epoch {
+        if cluster.view().epoch() >= epoch {
             return true;
         }
         if tokio::time::timeout_at(deadline, changed).await.is_err() {

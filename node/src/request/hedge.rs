@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use crate::coordinate::peer_latency::Histogram;
+use crate::request::peer_latency::Histogram;
 
 /// Reads that pay for one hedge: 5 %.
 const READS_PER_HEDGE: u32 = 20;

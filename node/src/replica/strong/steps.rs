@@ -17,7 +17,7 @@ use atoll_wire::{BucketId, ErrorCode, Failure};
 use bytes::Bytes;
 
 use crate::{
-    node::Local,
+    cluster::Cluster,
     storage::{Space, StoreError, Write, commit::Disk, meta, rows},
 };
 
@@ -78,21 +78,21 @@ impl Steps {
     }
 
     /// What a client has heard, for its hands: sealed, or anybody could use up all steps there are.
-    pub(crate) fn seal(&self, node: &Local) -> Bytes {
+    pub(crate) fn seal(&self, cluster: &Cluster) -> Bytes {
         let event = Event::alone(Actor::new(0, 0), self.heard().max(1));
-        let cluster = node.view().cluster().0;
-        ContextToken::seal(node.secret(), &cluster, &OF_STEPS.0, b"", &event.context())
+        let cluster_id = cluster.view().cluster().0;
+        ContextToken::seal(&cluster.secret, &cluster_id, &OF_STEPS.0, b"", &event.context())
             .as_bytes()
             .clone()
     }
 
     /// The step in a client's token; 0 if it has none.
-    pub(crate) fn of_token(node: &Local, token: Bytes) -> Result<u64, Failure> {
+    pub(crate) fn of_token(cluster: &Cluster, token: Bytes) -> Result<u64, Failure> {
         if token.is_empty() {
             return Ok(0);
         }
-        let cluster = node.view().cluster().0;
-        let opened = ContextToken::from(token).open(node.secret(), &cluster, &OF_STEPS.0, b"");
+        let cluster_id = cluster.view().cluster().0;
+        let opened = ContextToken::from(token).open(&cluster.secret, &cluster_id, &OF_STEPS.0, b"");
         let context: Context = opened.map_err(|error| {
             let code = match error {
                 TokenError::OtherCluster => ErrorCode::ContextOtherCluster,

@@ -21,9 +21,29 @@ pub(crate) struct RequestStats {
     reads: Lap,
     unmet: AtomicU64,
     reads_behind: AtomicU64,
+    write_count: AtomicU64,
+    read_count: AtomicU64,
 }
 
 impl RequestStats {
+    /// Counts a write that this node coordinated.
+    pub(crate) fn count_write(&self) {
+        self.write_count.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Counts a read that this node coordinated.
+    pub(crate) fn count_read(&self) {
+        self.read_count.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn write_count(&self) -> u64 {
+        self.write_count.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn read_count(&self) -> u64 {
+        self.read_count.load(Ordering::Relaxed)
+    }
+
     /// A write was answered as asked, after this time.
     pub(crate) fn wrote(&self, after: Duration) {
         self.writes.add(after);

@@ -11,8 +11,9 @@ use bytes::Bytes;
 
 use super::Kept;
 use crate::{
-    node::Local,
-    replica::{self, Before, buckets, fence},
+    cluster::Cluster,
+    mutation::{self, Mutation},
+    replica::{self, Before, LocalReplica, buckets, fence},
     storage::{
         Space, StoreError, Write,
         commit::Ticket,
@@ -20,7 +21,6 @@ use crate::{
         rows,
         summary::Summary,
     },
-    testing::mutation::{self, Mutation},
 };
 
 /// What became of a record that came.
@@ -33,19 +33,25 @@ pub(crate) enum Taken {
 
 /// Whether this owner's word on a key counts. It may once have known more, or have promised something, and have forgotten it. That its record
 /// is damaged shows when it is read, so this is asked after that.
-pub(crate) fn may_vote(node: &Local, row: &Bytes, peer: Option<NodeId>) -> bool {
-    replica::doubt(node, row, peer) == Doubt::No
+pub(crate) fn may_vote(replica: &LocalReplica, row: &Bytes, peer: Option<NodeId>) -> bool {
+    replica::doubt(replica, row, peer) == Doubt::No
 }
 
 /// Accepts a record, whoever sends it: the home, a read that brings it to more owners, or a repair. An owner that has forgotten something
 /// takes in whatever is newer: its word does not count yet.
-pub(crate) fn accept(node: &Local, row: &Bytes, record: Kept, ack: Ack) -> Result<Taken, Failure> {
-    keeps(node, row)?;
-    let own = before(node, row, |part| part.for_join(&record.0));
+pub(crate) fn accept(
+    replica: &LocalReplica,
+    row: &Bytes,
+    record: Kept,
+    ack: Ack,
+) -> Result<Taken, Failure> {
+    keeps(replica, row)?;
+    let own = before(replica, row, |part| part.for_join(&record.0));
     let (summary, mut own) = copy_of(own.map_err(|error| replica::stopping(&error))?);
     let before = (own.record().stamp(), own.promised());
-    node.steps().hear(record.stamp().step);
-    let is_forgetful = matches!(replica::doubt(node, row, None), Doubt::Damaged | Doubt::Forgetful);
+    replica.steps.hear(record.stamp().step);
+    let is_forgetful =
+        matches!(replica::doubt(replica, row, None), Doubt::Damaged | Doubt::Forgetful);
     if is_forgetful || mutation::is_on(Mutation::RepairAgainstPromise) {
         own.copy(&record);
     } else if let Err(refused) = own.accept(&record) {
@@ -53,33 +59,37 @@ pub(crate) fn accept(node: &Local, row: &Bytes, record: Kept, ack: Ack) -> Resul
     }
     // a record of nothing is one, too: others may have it because they have promised something
     if (own.record().stamp(), own.promised()) == before && summary.is_some() {
-        return Ok(Taken::In(node.disk().all_queued(ack)));
+        return Ok(Taken::In(replica.disk.all_queued(ack)));
     }
-    node.takes_change(record.0.is_tombstone())?;
-    Ok(Taken::In(store(node, row, summary, &own, ack)))
+    replica.takes_change(record.0.is_tombstone())?;
+    Ok(Taken::In(store(replica, row, summary, &own, ack)))
 }
 
 /// The home accepts its own record, which is newer than its copy. Nobody else has run since that was read.
-pub(super) fn accept_own(
-    node: &Local,
+pub(crate) fn accept_own(
+    replica: &LocalReplica,
     row: &Bytes,
     summary: Option<Summary>,
     own: &mut Acceptor<Kept>,
     record: &Kept,
 ) -> Result<Ticket, Failure> {
-    node.takes_change(record.0.is_tombstone())?;
+    replica.takes_change(record.0.is_tombstone())?;
     if own.accept(record).is_err() {
         own.copy(record); // by a deliberate bug alone: it was just looked at what was promised
     }
-    Ok(store(node, row, summary, own, Ack::Durable))
+    Ok(store(replica, row, summary, own, Ack::Durable))
 }
 
 /// Takes in what another owner had whose place this one takes, whatever it has promised itself: it has to hold what the other one held.
 /// Gives what is to be written, in one batch; nothing, if there is nothing new.
-pub(crate) fn copied(node: &Local, row: &Bytes, record: Kept) -> Result<Vec<Write>, StoreError> {
-    let (summary, mut own) = copy_of(before(node, row, |_| None)?);
+pub(crate) fn copied(
+    replica: &LocalReplica,
+    row: &Bytes,
+    record: Kept,
+) -> Result<Vec<Write>, StoreError> {
+    let (summary, mut own) = copy_of(before(replica, row, |_| None)?);
     let stamp = own.record().stamp();
-    node.steps().hear(record.stamp().step);
+    replica.steps.hear(record.stamp().step);
     if mutation::is_on(Mutation::CopyObeysPromise) && record.stamp().ballot < own.promised() {
         return Ok(Vec::new());
     }
@@ -88,10 +98,10 @@ pub(crate) fn copied(node: &Local, row: &Bytes, record: Kept) -> Result<Vec<Writ
         return Ok(Vec::new());
     }
     let row = &Bytes::copy_from_slice(row); // a slice would keep the whole page in the engine's memory
-    node.steps().note_round(node.disk(), own.promised());
+    replica.steps.note_round(&replica.disk, own.promised());
     let Sealed { value, summary: after, .. } =
         Record::of(row, note(&own).as_ref(), &own.record().0);
-    node.repair().trees.update(row, summary, Some(after));
+    replica.trees.update(row, summary, Some(after));
     let record = Write { space: Space::Data, row: row.clone(), value: Some(value) };
     Ok(vec![record, after.write(row)])
 }
@@ -101,47 +111,48 @@ pub(crate) fn copied(node: &Local, row: &Bytes, record: Kept) -> Result<Vec<Writ
 /// # Errors
 /// The inner one says what else was promised.
 pub(crate) fn promise(
-    node: &Local,
+    replica: &LocalReplica,
     row: &Bytes,
     ballot: Ballot,
 ) -> Result<Result<Ticket, Ballot>, Failure> {
-    keeps(node, row)?;
-    let (summary, mut own) = vote(node, row)?;
+    keeps(replica, row)?;
+    let (summary, mut own) = vote(replica, row)?;
     if let Err(refused) = own.prepare(ballot) {
         return Ok(Err(refused.promised));
     }
-    node.takes_change(true)?; // it is small, and deletions need it
-    Ok(Ok(store(node, row, summary, &own, Ack::Durable)))
+    replica.takes_change(true)?; // it is small, and deletions need it
+    Ok(Ok(store(replica, row, summary, &own, Ack::Durable)))
 }
 
 /// The own copy, with its value, and what is said of it. Refused, if this owner's word does not count.
-pub(super) fn vote(
-    node: &Local,
+pub(crate) fn vote(
+    replica: &LocalReplica,
     row: &Bytes,
 ) -> Result<(Option<Summary>, Acceptor<Kept>), Failure> {
-    let own = replica::read(node, row).map_err(|error| replica::stopping(&error))?;
-    match may_vote(node, row, None) {
+    let own = replica::read(replica, row).map_err(|error| replica::stopping(&error))?;
+    match may_vote(replica, row, None) {
         true => Ok(copy_of(own.map(Before::from))),
-        false => Err(in_doubt(node)),
+        false => Err(in_doubt(&replica.cluster)),
     }
 }
 
 /// The own record was damaged, and what was promised is forgotten with it: from now on that is whatever this node may have promised.
-pub(crate) fn forget_promise(node: &Local, row: &Bytes) {
+pub(crate) fn forget_promise(replica: &LocalReplica, row: &Bytes) {
     let Some(partition) = rows::partition_of_data(row) else { return };
-    let promised = node.steps().whatever_was_promised(node.view().last_changed(partition));
+    let promised =
+        replica.steps.whatever_was_promised(replica.cluster.view().last_changed(partition));
     let own = Acceptor::new(promised, Kept::nothing());
-    drop(store(node, row, None, &own, Ack::Written));
+    drop(store(replica, row, None, &own, Ack::Written));
 }
 
 /// The own copy before a change. If it is found to be damaged, what [`forget_promise`] has put in its place.
 fn before(
-    node: &Local,
+    replica: &LocalReplica,
     row: &Bytes,
     enough: impl FnOnce(CausalPart) -> Option<State>,
 ) -> Result<Option<Before>, StoreError> {
-    match replica::before(node, row, enough)? {
-        None if node.doubt().covers_key(row) => Ok(replica::read(node, row)?.map(Before::from)),
+    match replica::before(replica, row, enough)? {
+        None if replica.doubt.covers_key(row) => Ok(replica::read(replica, row)?.map(Before::from)),
         own => Ok(own),
     }
 }
@@ -163,30 +174,30 @@ fn note(own: &Acceptor<Kept>) -> Option<Note> {
 }
 
 fn store(
-    node: &Local,
+    replica: &LocalReplica,
     row: &Bytes,
     before: Option<Summary>,
     own: &Acceptor<Kept>,
     ack: Ack,
 ) -> Ticket {
-    node.steps().note_round(node.disk(), own.promised());
-    node.watches().accepted(row);
-    replica::store(node, row, note(own).as_ref(), before, &own.record().0, ack)
+    replica.steps.note_round(&replica.disk, own.promised());
+    replica.watches.accepted(row);
+    replica::store(replica, row, note(own).as_ref(), before, &own.record().0, ack)
 }
 
 /// Whether this node keeps the key, and the key's bucket is there.
-fn keeps(node: &Local, row: &Bytes) -> Result<(), Failure> {
+fn keeps(replica: &LocalReplica, row: &Bytes) -> Result<(), Failure> {
     let partition = rows::partition_of_data(row).expect("whoever names a row names its partition");
     let bucket = buckets::of_row(row);
-    node.buckets().living(bucket)?;
-    fence::owners_only(node, partition, bucket)
+    replica.buckets.living(bucket)?;
+    fence::owners_only(replica, partition, bucket)
 }
 
 /// The refusal of an owner whose word does not count. Others may do.
-pub(crate) fn in_doubt(node: &Local) -> Failure {
+pub(crate) fn in_doubt(cluster: &Cluster) -> Failure {
     let detail = format!(
         "{} has lost some of what it knew of the key, and takes no part until it has heard the others",
-        node.id()
+        cluster.id
     );
     Failure { retry_after_ms: 100, ..Failure::refused(ErrorCode::Corrupt, detail) }
 }

@@ -22,7 +22,7 @@ use atoll_wire::{
 use futures_util::future::join_all;
 use tokio::sync::oneshot;
 
-use crate::{node::Node, testing::short_paths, threads::Scope};
+use crate::{cluster::Cluster, short_paths, threads::Scope};
 
 type Answered = Result<(Epoch, Reply), CallError>;
 
@@ -72,7 +72,7 @@ struct Asked {
     answer: oneshot::Sender<Answered>,
 }
 
-impl Node {
+impl Cluster {
     /// Asks another node for something about a key.
     pub(crate) fn ask(
         self: &Arc<Self>,
@@ -81,10 +81,10 @@ impl Node {
         request: Request,
     ) -> Boxed<Answered> {
         let Some(sort) = Sort::of(&envelope, &request) else {
-            return self.transport().call(to, Lane::Request, envelope, request);
+            return self.transport.call(to, Lane::Request, envelope, request);
         };
         let (answer, answered) = oneshot::channel();
-        let is_first = match &mut *self.batches().0.lock().expect("no panic holds it") {
+        let is_first = match &mut *self.batches.0.lock().expect("no panic holds it") {
             Some(waiting) => {
                 let waiting = waiting.entry((to, sort)).or_default();
                 waiting.push(Asked { envelope, request, answer });
@@ -93,8 +93,8 @@ impl Node {
             None => false,
         };
         if is_first {
-            let node = self.clone();
-            self.spawn_in(Scope::Shared, async move { node.send_waiting(to, sort).await });
+            let cluster = self.clone();
+            self.tasks.spawn_in(Scope::Shared, async move { cluster.send_waiting(to, sort).await });
         }
         Box::pin(async move {
             answered.await.unwrap_or_else(|_| Err(CallError::Lost("the node is stopping".into())))
@@ -104,7 +104,7 @@ impl Node {
     async fn send_waiting(self: Arc<Self>, to: NodeId, sort: Sort) {
         tokio::task::yield_now().await; // all that is ready has its turn
         let mut waiting = {
-            let mut all = self.batches().0.lock().expect("no panic holds it");
+            let mut all = self.batches.0.lock().expect("no panic holds it");
             let waiting = all.as_mut().and_then(|all| all.get_mut(&(to, sort)));
             waiting.map(std::mem::take).unwrap_or_default()
         };
@@ -123,7 +123,7 @@ impl Node {
         let mut envelope = asked[0].envelope.clone();
         envelope.left_ms = asked.iter().map(|asked| asked.envelope.left_ms).max().unwrap_or(0);
         let batch = Request::Batch(Batch::of(&frames));
-        let answer = self.transport().call(to, Lane::Request, envelope, batch).await;
+        let answer = self.transport.call(to, Lane::Request, envelope, batch).await;
         let mut asked: Vec<Option<Asked>> = asked.into_iter().map(Some).collect();
         match answer {
             Ok((_, Reply::Batched(batched))) => {
@@ -147,7 +147,7 @@ impl Node {
 
     async fn ask_alone(&self, to: NodeId, asked: impl IntoIterator<Item = Asked>) {
         let each = asked.into_iter().map(|Asked { envelope, request, answer }| async move {
-            let call = self.transport().call(to, Lane::Request, envelope, request);
+            let call = self.transport.call(to, Lane::Request, envelope, request);
             let _ = answer.send(call.await);
         });
         join_all(each).await;

@@ -4,31 +4,12 @@
 //! until the first sign. What this says is a guess about the future and decides only whom to ask first and what to
 //! refuse early; whether a quorum was met is counted from answers alone.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 
 use atoll_ring::{Epoch, NodeId};
 use atoll_transport::CallError;
-use atoll_wire::{ErrorCode, Health, Lane, PeerStatus, Ping, Reply, Request};
+use atoll_wire::{ErrorCode, Health, PeerStatus, Reply};
 use tokio::{sync::Notify, time::Instant};
-
-use crate::{
-    membership::startup,
-    node::{Local, Node},
-    replica::buckets,
-};
-
-/// Pause between pings to a peer that answers.
-const PING_EVERY: Duration = Duration::from_millis(500);
-
-/// Pause between pings to one that does not: shorter, so that its return is noticed at once.
-const PING_EVERY_WHILE_DOWN: Duration = Duration::from_millis(100);
-
-/// How long a ping may take. A peer that needs longer counts as down.
-const PING_LIMIT: Duration = Duration::from_secs(2);
 
 /// What is known of the peers.
 pub(crate) struct FailureDetector {
@@ -36,7 +17,7 @@ pub(crate) struct FailureDetector {
     /// Somebody came up.
     pub(crate) came_up: Notify,
     /// There is news that everybody should hear.
-    news: Notify,
+    pub(crate) news: Notify,
 }
 
 struct Peer {
@@ -217,51 +198,4 @@ pub(crate) fn is_rising(reply: &Reply) -> bool {
 }
 
 /// Why such a node counts as down.
-const STARTING: &str = "starting";
-
-/// What a peer is told with a ping.
-pub(crate) fn ping(node: &Local, peer: NodeId) -> Request {
-    Request::Ping(Ping {
-        node: node.id().0,
-        start_id: node.start_id(),
-        commit: node.peer_commits().to_tell(peer),
-        roots: node.repair().roots(node, peer),
-        buckets: node.buckets().digest(),
-    })
-}
-
-/// Pings one peer as long as it is a member.
-pub(crate) async fn watch(node: Arc<Node>, peer: NodeId) {
-    while node.view().member(peer).is_some() {
-        let ping = ping(&node, peer);
-        let asked: Instant = node.clock().now();
-        let envelope = node.envelope(asked + PING_LIMIT, 0);
-        let call = node.transport().call(peer, Lane::Control, envelope, ping);
-        match tokio::time::timeout(PING_LIMIT, call).await {
-            Ok(Ok((epoch, reply))) if is_rising(&reply) => {
-                node.heard_epoch(peer, epoch);
-                node.failure_detector().failed(peer, STARTING);
-            }
-            Ok(Ok((epoch, reply))) => {
-                node.heard_epoch(peer, epoch);
-                let round_trip = node.clock().now() - asked;
-                node.failure_detector().heard(peer, Some(round_trip));
-                if let Reply::Pong(pong) = reply {
-                    node.hybrid_clock().compare(peer, pong.wall_ms, round_trip, &**node.clock());
-                    node.peer_commits().heard_serving(peer, pong.commit);
-                    node.repair().heard(&node, peer, pong.roots, epoch);
-                    buckets::gossip::heard(&node, peer, pong.buckets);
-                }
-                startup::ask_late(&node, peer).await;
-            }
-            Ok(Err(error)) => node.failure_detector().failed(peer, &error.to_string()),
-            Err(_) => node.failure_detector().failed(peer, "no answer to a ping"),
-        }
-        let pause =
-            if node.failure_detector().is_up(peer) { PING_EVERY } else { PING_EVERY_WHILE_DOWN };
-        tokio::select! { biased;
-            () = node.failure_detector().news.notified() => {}
-            () = tokio::time::sleep(pause) => {}
-        }
-    }
-}
+pub(crate) const STARTING: &str = "starting";

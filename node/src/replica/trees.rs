@@ -27,8 +27,10 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 
 use crate::{
-    node::Node,
-    replica::buckets::{Buckets, of_row},
+    replica::{
+        LocalReplica,
+        buckets::{Buckets, of_row},
+    },
     storage::{Space, StoreError, commit::Disk, rows, summary::Summary},
 };
 
@@ -510,8 +512,8 @@ fn shared(view: &View, me: NodeId) -> BTreeMap<NodeId, Arc<[TreeName]>> {
 }
 
 /// Makes trees anew that have become crowded. For ever.
-pub(crate) async fn grow(node: Arc<Node>) {
-    drop(node.repair().trees.grow().await); // the storage has failed, the node stops
+pub(crate) async fn grow(replica: Arc<LocalReplica>) {
+    drop(replica.trees.grow().await); // the storage has failed, the node stops
 }
 
 /// Rows read at once in a leaf: a little more than one usually has.

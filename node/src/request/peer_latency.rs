@@ -12,7 +12,7 @@
 //! `Durable` are its own commits, which wait for the disk and for no network.
 //!
 //! Always on. A sample costs a lookup and an addition, a node 650 bytes. Only answers are counted, so a node that is silent
-//! looks as it did when it last spoke; whether it does is the business of [`crate::membership::failure_detector`].
+//! looks as it did when it last spoke; whether it does is the business of [`crate::cluster::failure_detector`].
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Mutex, time::Duration};
 

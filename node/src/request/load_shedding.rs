@@ -25,7 +25,7 @@ use atoll_wire::{ErrorCode, Failure};
 use tokio::time::Instant;
 
 use super::fair_share::Share;
-use crate::{clock::Clock, node::Node};
+use crate::clock::Clock;
 
 /// How often a node looks whether it keeps up, and for how much work it takes on when it does not.
 ///
@@ -76,7 +76,7 @@ struct State {
 
 /// A request that was taken on. Dropping it ends it.
 pub(crate) struct Taken {
-    by: Arc<Node>,
+    by: Arc<LoadShedder>,
     /// None for what another node has handed over: the user waited there.
     _share: Option<Share>,
 }
@@ -101,21 +101,16 @@ impl LoadShedder {
         self.state().busy_since.is_none()
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no panic holds it")
-    }
-}
-
-impl Node {
     /// Takes a client's request on, whose turn it is, or refuses it.
     pub(crate) fn take_on(
         self: &Arc<Self>,
         share: Option<Share>,
-        now: Instant,
+        clock: &dyn Clock,
     ) -> Result<Taken, Failure> {
-        let mut state = self.load_shedder().state();
+        let now = clock.now();
+        let mut state = self.state();
         if now >= state.looked + LOOK {
-            state.look(now, self.clock().worked());
+            state.look(now, clock.worked());
         }
         if state.in_work >= state.most {
             return Err(overloaded());
@@ -123,6 +118,10 @@ impl Node {
         state.in_work += 1;
         drop(state);
         Ok(Taken { by: self.clone(), _share: share })
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().expect("no panic holds it")
     }
 }
 
@@ -164,7 +163,7 @@ impl State {
 
 impl Drop for Taken {
     fn drop(&mut self) {
-        let mut state = self.by.load_shedder().state();
+        let mut state = self.by.state();
         state.in_work -= 1;
         state.ended += 1;
     }
