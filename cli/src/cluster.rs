@@ -42,7 +42,7 @@ mod credentials;
 mod join;
 mod readdress;
 mod recover;
-mod restore;
+pub mod restore;
 pub mod status;
 mod today;
 mod token;

@@ -1,13 +1,13 @@
 //! `atoll console`: opens the pages of the HTTP door, by a link that is good once.
 
 use std::{
-    env,
+    env, fs,
     io::{self, IsTerminal as _},
     path::PathBuf,
     process::{Command, Stdio},
 };
 
-use atoll_testnet::{Door, Home, Testnet};
+use atoll_pki::home::{GATEWAY_URL_FILE, Home};
 use clap::Args as ClapArgs;
 
 use crate::{
@@ -46,7 +46,7 @@ pub struct Args {
 pub fn run(args: Args, cluster: Option<&str>, format: Format) -> Result<()> {
     let link = token_file(args.tokens, cluster)?.link().map_err(unusable)?;
     let door = args.http.or_else(|| env::var("ATOLL_HTTP").ok());
-    let door = door.or_else(|| Some(Door::of(&testnet(cluster)?).url()));
+    let door = door.or_else(|| testnet_gateway(cluster));
     let door = door.unwrap_or_else(|| "http://127.0.0.1:7480".into());
     let url = format!("{}/ui/enter?link={link}", door.trim_end_matches('/'));
     output::answer(format, &object! { schema: "atoll.console/v1", url: &url }, &url, &url);
@@ -56,9 +56,11 @@ pub fn run(args: Args, cluster: Option<&str>, format: Format) -> Result<()> {
     Ok(())
 }
 
-/// The testnet that is meant; none if the cluster is another one.
-fn testnet(cluster: Option<&str>) -> Option<Testnet> {
-    Testnet::open(&Home::find().ok()?, cluster).ok()
+/// Returns the URL of the selected testnet's HTTP gateway, or `None` for any other cluster.
+fn testnet_gateway(cluster: Option<&str>) -> Option<String> {
+    let home = Home::find().ok()?;
+    let testnet = home.entry(&home.pick(cluster).ok()?).ok()?;
+    fs::read_to_string(testnet.join(GATEWAY_URL_FILE)).ok()
 }
 
 /// In the browser of whoever sits here, if there is one. The link is printed, so it does no harm if there is none.

@@ -13,12 +13,12 @@ use tokio::{
 
 use crate::{
     exit::{Exit, Failed, Result},
+    interrupt::Interrupt,
     name::Name,
     output::{self, Format, object},
     receipt::{self, Asked},
     request::connect,
     shell,
-    testnet::Interrupt,
 };
 
 /// Run a command while nobody else holds a lock.

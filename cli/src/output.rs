@@ -52,10 +52,11 @@ pub fn table(
 }
 
 /// A row of a table: each cell as it is displayed.
+#[macro_export]
 macro_rules! cells {
     ($($cell:expr),* $(,)?) => { vec![$($cell.to_string()),*] };
 }
-pub(crate) use cells;
+pub use cells;
 
 /// Something that is not wrong yet, on stderr.
 pub fn warn(what: impl Display) {

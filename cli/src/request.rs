@@ -10,6 +10,7 @@ use atoll_client::{
     Client, ConnectError, Level, NodeId, Obstacle, Options, Profile, QuorumRequest,
 };
 use atoll_output::choices::parse_operation;
+use atoll_pki::{FileError, home::HomeError};
 use atoll_ring::Quorum;
 use clap::Args;
 
@@ -140,9 +141,35 @@ impl Choices {
     }
 }
 
+impl From<HomeError> for Failed {
+    fn from(error: HomeError) -> Failed {
+        let what = error.to_string();
+        match error {
+        HomeError::File(error) => error.into(),
+        HomeError::Missing { name, .. } => Failed::refused(what).hint(format!(
+            "mount its disk, then the same again. If the folder was moved: atoll testnet up --name {name} --dir DIR. If it is gone \
+             for good: atoll testnet down {name} --remove"
+        )),
+        HomeError::Nowhere
+        | HomeError::NoneKnown
+        | HomeError::NoneCurrent { .. }
+        | HomeError::Unknown { .. }
+        | HomeError::Removed { .. }
+        | HomeError::BadName { .. }
+        | HomeError::NoFile { .. } => Failed::refused(what),
+    }
+    }
+}
+
+impl From<FileError> for Failed {
+    fn from(error: FileError) -> Failed {
+        Failed::new(Exit::Other, error.to_string())
+    }
+}
+
 /// The profile of the cluster that is meant.
 pub fn profile(cluster: Option<&str>) -> Result<Profile> {
-    let path = atoll_testnet::home::resolve(cluster)?;
+    let path = atoll_pki::home::resolve(cluster)?;
     let profile = Profile::load(&path);
     also_at(profile.map_err(Failed::refused)?)
 }

@@ -20,10 +20,9 @@ use tokio::net::TcpListener;
 use crate::{
     exit::{Exit, Failed, Result},
     failure::unanswered,
-    node,
+    interrupt::Interrupt,
     output::{self, Format, cells, object},
     request::{connect_as, profile},
-    testnet::Interrupt,
 };
 
 const HTTP_DEFAULT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7480);
@@ -162,7 +161,7 @@ async fn serve(args: Args, cluster: Option<&str>, format: Format) -> Result<()> 
     let http = args.http.or(args.redis.is_none().then_some(HTTP_DEFAULT));
     let (http, url) = listen("http", http, tls.is_some()).await?.unzip();
     let (redis, redis_url) = listen("redis", args.redis, tls.is_some()).await?.unzip();
-    node::log();
+    atolld::init_logging();
     let stop = Interrupt::expect()?.comes().shared();
     let profile = profile(cluster)?;
     let tokens = token_file(args.tokens, cluster)?;
@@ -288,7 +287,7 @@ fn token(command: TokenCommand, cluster: Option<&str>, format: Format) -> Result
 pub fn token_file(named: Option<PathBuf>, cluster: Option<&str>) -> Result<TokenFile> {
     Ok(TokenFile::at(match named {
         Some(path) => path,
-        None => atoll_testnet::home::resolve(cluster)?.with_file_name(tokens::FILE),
+        None => atoll_pki::home::resolve(cluster)?.with_file_name(tokens::FILE),
     }))
 }
 

@@ -23,22 +23,26 @@ pub use atoll_output::steers;
 use crate::exit::{Exit, Failed, Result};
 
 /// Prints to stdout.
+#[macro_export]
 macro_rules! print {
     ($($text:tt)*) => { $crate::stdio::out(format_args!($($text)*)) };
 }
 
 /// Prints a line to stdout.
+#[macro_export]
 macro_rules! println {
     () => { $crate::stdio::out(format_args!("\n")) };
     ($($text:tt)*) => { $crate::stdio::out(format_args!("{}\n", format_args!($($text)*))) };
 }
 
 /// Prints to stderr.
+#[macro_export]
 macro_rules! eprint {
     ($($text:tt)*) => { $crate::stdio::err(format_args!($($text)*)) };
 }
 
 /// Prints a line to stderr.
+#[macro_export]
 macro_rules! eprintln {
     () => { $crate::stdio::err(format_args!("\n")) };
     ($($text:tt)*) => { $crate::stdio::err(format_args!("{}\n", format_args!($($text)*))) };

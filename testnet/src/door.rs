@@ -5,7 +5,8 @@
 //! http/
 //! ├── curl            a token for whoever has the testnet, as `curl -K` reads it
 //! ├── log             what the door says, appended
-//! └── pid             while it runs
+//! ├── pid             while it runs
+//! └── url             the gateway's address, for `atoll console`
 //! ```
 //!
 //! Its TCP port has the number of n1's UDP port. That number is the testnet's own for good, so the URL never changes. The door opens with `up`
@@ -24,6 +25,7 @@ use tokio::{net::TcpStream, process::Command};
 
 use crate::{
     files::{self, FileError},
+    home::GATEWAY_URL_FILE,
     pid_file::PidFile,
     poll, ports,
     start::{self, Launcher},
@@ -122,6 +124,7 @@ impl Door {
             return Err(DoorError::PortTaken { port });
         }
         files::make_folder(&self.folder)?;
+        files::write(&testnet.folder().join(GATEWAY_URL_FILE), &self.url(), files::PUBLIC)?;
         self.let_in_whoever_has_the_testnet()?;
         let mut command = Command::new(&launcher.program);
         command.arg("--cluster").arg(&self.profile);

@@ -17,7 +17,7 @@
 //! [`faults`] breaks what nodes let be broken, by telling them. What is absent: nothing here reads or writes data of nodes
 //! behind their backs.
 
-use atoll_pki::files;
+use atoll_pki::{files, home};
 
 pub mod certificates;
 mod claim;
@@ -26,11 +26,11 @@ mod door;
 mod down;
 mod event;
 pub mod export;
+pub mod failure;
 pub mod faults;
 pub mod grow;
 pub mod grown;
 mod health;
-pub mod home;
 pub mod logs;
 pub mod node;
 mod pid_file;

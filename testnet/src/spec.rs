@@ -347,7 +347,7 @@ struct Numbered {
 }
 
 /// The name of the file.
-pub(crate) const FILE: &str = "testnet.toml";
+pub(crate) const FILE: &str = crate::home::SPEC_FILE;
 
 /// More nodes than that on one machine say nothing about a cluster any more.
 pub const NODES_MAX: u32 = 64;

@@ -177,13 +177,13 @@ pub async fn start(
 const THREADS: &str = "ATOLL_THREADS";
 
 impl Launcher {
-    /// Starts nodes with the program that runs now.
+    /// Starts nodes with the `atoll` executable that is installed beside the running one.
     ///
     /// # Errors
-    /// The system does not tell which program that is.
+    /// The executable cannot be found.
     pub fn current() -> io::Result<Launcher> {
         Ok(Launcher {
-            program: std::env::current_exe()?,
+            program: atoll_cli::program::locate("atoll")?,
             node_arguments: Vec::new(),
             ready_limit: Duration::from_secs(20),
             stop_limit: Duration::from_secs(10),

@@ -313,7 +313,7 @@ impl Lock {
 }
 
 /// What a command that starts or stops nodes holds.
-pub(crate) const LOCK: &str = "lock";
+pub(crate) const LOCK: &str = crate::home::LOCK;
 
 /// `n1 to n5`, or all of them where some are gone.
 fn names(nodes: &[Node]) -> String {

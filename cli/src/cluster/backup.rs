@@ -207,9 +207,9 @@ fn default_folder(taken: &str) -> PathBuf {
 
 /// The name of the testnet that is meant, if it is one.
 fn testnet(cluster: Option<&str>) -> Option<String> {
-    let profile = atoll_testnet::home::resolve(cluster).ok()?;
+    let profile = atoll_pki::home::resolve(cluster).ok()?;
     let folder = profile.parent()?;
-    let is_testnet = folder.join("testnet.toml").is_file();
+    let is_testnet = folder.join(atoll_pki::home::SPEC_FILE).is_file();
     is_testnet.then(|| folder.file_name()?.to_str().map(str::to_owned)).flatten()
 }
 

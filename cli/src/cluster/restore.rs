@@ -22,7 +22,6 @@ use atoll_node::{
     },
     storage::directory::{Directory, DirectoryError},
 };
-use atoll_testnet::{Condition, Home, Node, Testnet};
 use clap::{Args, ValueHint};
 use indicatif::{ProgressBar, ProgressStyle};
 
@@ -30,7 +29,7 @@ use crate::{
     change::{ANSWER_LIMIT, is_heard, statuses},
     exit::{Failed, Result},
     output::{self, Format, object},
-    testnet::launcher,
+    program,
 };
 
 /// From which backup, and who.
@@ -55,7 +54,7 @@ removed. A host needs of the backup the file of its node, backup.toml and view.j
 pub struct RestoreArgs {
     /// The folder of the backup
     #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
-    backup: PathBuf,
+    pub backup: PathBuf,
 
     /// The settings of the node on this host; without them a testnet is restored
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
@@ -67,11 +66,11 @@ pub struct RestoreArgs {
 
     /// The name of the testnet [default: the one it had]
     #[arg(long, value_name = "NAME", conflicts_with = "config")]
-    testnet: Option<String>,
+    pub testnet: Option<String>,
 
     /// Move data that is there out of the way, beside the data directory
     #[arg(long)]
-    set_aside: bool,
+    pub set_aside: bool,
 }
 
 /// Runs the command.
@@ -79,7 +78,7 @@ pub async fn run(args: RestoreArgs, format: Format) -> Result<()> {
     let set = BackupSet::open(&args.backup)?;
     match &args.config {
         Some(config) => one_node(&args, &set, config, format).await,
-        None => testnet(&args, &set, format).await,
+        None => Err(program::exec_tools()),
     }
 }
 
@@ -105,101 +104,6 @@ async fn one_node(args: &RestoreArgs, set: &BackupSet, path: &Path, format: Form
                 println!("Restore the other nodes the same way, then start all of them: {start}")
             }
         }
-    }
-    Ok(())
-}
-
-/// All nodes of a testnet.
-async fn testnet(args: &RestoreArgs, set: &BackupSet, format: Format) -> Result<()> {
-    let home = Home::find()?;
-    let name = args.testnet.as_deref().or(set.manifest().testnet.as_deref());
-    let Some(name) = name else {
-        return Err(refused("the backup is not of a testnet".into()).hint(
-            "--config FILE on the host of each node, or --testnet NAME to make a testnet of it here",
-        ));
-    };
-    let is_there = home.entry(name)?.join("testnet.toml").is_file();
-    let (testnet, lock) = if is_there {
-        let testnet = Testnet::open(&home, Some(name))?;
-        let lock = testnet.lock(launcher()?.lock_limit()).await?;
-        check_testnet(&testnet, set)?;
-        (testnet, lock)
-    } else {
-        atoll_testnet::remake(&home, name, set.view()).await?
-    };
-    let configs = match check_nodes(&testnet, set, args.set_aside) {
-        Ok(configs) => configs,
-        Err(failed) if is_there => return Err(failed),
-        Err(failed) => {
-            // or it would start empty
-            drop(lock);
-            atoll_testnet::down(&home, &launcher()?, &testnet, true, &mut |_| {}).await?;
-            return Err(failed);
-        }
-    };
-    let restored = async {
-        for config in &configs {
-            make_room(config, args.set_aside)?;
-            if set.node(config.node).is_some() {
-                expect_data(config)?;
-            }
-        }
-        let mut done = Vec::new();
-        for config in configs.into_iter().filter(|config| set.node(config.node).is_some()) {
-            let restored = restore(set, &config, Extent::WholeCluster).await?;
-            done.push((config, restored));
-        }
-        Ok(done)
-    };
-    let done = restored.await.map_err(|failed: Failed| {
-        let what = failed.what.replace("nothing was restored", "not every node was restored");
-        let again =
-            "the same again with --set-aside; nothing was removed, and no node starts before that";
-        Failed { what, ..failed }.hint(again)
-    })?;
-    say(set, Some(name), &done, format);
-    if format == Format::Table {
-        println!("Now start it: atoll testnet up --name {name}");
-    }
-    Ok(())
-}
-
-/// The settings of all nodes, if each can be restored, or begin empty.
-fn check_nodes(testnet: &Testnet, set: &BackupSet, may_set_aside: bool) -> Result<Vec<NodeConfig>> {
-    let check_node = |node: Node| {
-        let config =
-            NodeConfig::load(&node.config()).map_err(|error| refused(error.to_string()))?;
-        match set.node(node.id) {
-            Some(_) => check(set, &config, Extent::WholeCluster, may_set_aside)?,
-            None => check_data(&config, may_set_aside)?, // the others bring it what it owned
-        }
-        Ok(config)
-    };
-    testnet.nodes().into_iter().map(check_node).collect()
-}
-
-/// Refuses a testnet that runs, or is not the one that was backed up.
-fn check_testnet(testnet: &Testnet, set: &BackupSet) -> Result<()> {
-    let name = testnet.name();
-    let other = "another name, and a testnet is made of the backup: --testnet NAME";
-    let (backup, cluster) = (set.manifest().cluster, testnet.spec().cluster);
-    if backup != cluster {
-        let what = format!("the backup is of cluster {backup}, and testnet {name} is {cluster}");
-        return Err(refused(what).hint(other));
-    }
-    for node in testnet.nodes() {
-        if let Condition::Running(_) | Condition::Paused(_) = node.condition()? {
-            let what = format!("{} of testnet {name} runs", node.id);
-            return Err(
-                refused(what).hint(format!("atoll testnet down {name}, then the same again"))
-            );
-        }
-    }
-    let now: Vec<NodeId> = testnet.nodes().iter().map(|node| node.id).collect();
-    let then: Vec<NodeId> = set.view().members().iter().map(|member| member.id).collect();
-    if now != then {
-        let what = format!("nodes have come to testnet {name} or gone since the backup");
-        return Err(refused(what).hint(other));
     }
     Ok(())
 }
@@ -252,14 +156,19 @@ async fn ask_the_others(set: &BackupSet, config: &NodeConfig, extent: Extent) ->
 }
 
 /// Refuses whatever can be seen to be wrong before anything is changed.
-fn check(set: &BackupSet, config: &NodeConfig, extent: Extent, may_set_aside: bool) -> Result<()> {
+pub fn check(
+    set: &BackupSet,
+    config: &NodeConfig,
+    extent: Extent,
+    may_set_aside: bool,
+) -> Result<()> {
     let plan = Restore::plan(set, config, extent).and_then(|plan| plan.verify());
     plan.map_err(|error| failed(config.node, &error))?;
     check_data(config, may_set_aside)
 }
 
 /// Refuses data that is there, unless it may be moved away.
-fn check_data(config: &NodeConfig, may_set_aside: bool) -> Result<()> {
+pub fn check_data(config: &NodeConfig, may_set_aside: bool) -> Result<()> {
     if !holds_data(&config.data) {
         return Ok(());
     }
@@ -279,7 +188,7 @@ fn is_mount_point(folder: &Path) -> bool {
 }
 
 /// Moves data away that is there, if it may be moved. Looks again: somebody may have started the node meanwhile.
-fn make_room(config: &NodeConfig, may_set_aside: bool) -> Result<()> {
+pub fn make_room(config: &NodeConfig, may_set_aside: bool) -> Result<()> {
     check_data(config, may_set_aside)?;
     if holds_data(&config.data) {
         let aside = set_aside(&config.data).map_err(|error| failed(config.node, &error))?;
@@ -291,12 +200,13 @@ fn make_room(config: &NodeConfig, may_set_aside: bool) -> Result<()> {
 }
 
 /// No node starts before its restore has ended: nobody else has what it would lack.
-fn expect_data(config: &NodeConfig) -> Result<()> {
+pub fn expect_data(config: &NodeConfig) -> Result<()> {
     Directory::expect_data(&config.data)
         .map_err(|error| refused(format!("cannot write to {}: {error}", config.data.display())))
 }
 
-async fn restore(set: &BackupSet, config: &NodeConfig, extent: Extent) -> Result<Restored> {
+/// Restores the data directory of one node and shows a progress bar.
+pub async fn restore(set: &BackupSet, config: &NodeConfig, extent: Extent) -> Result<Restored> {
     let node = config.node;
     let style =
         ProgressStyle::with_template("{msg} {bar:30} {human_pos} of {human_len} rows  {eta}");
@@ -312,7 +222,13 @@ async fn restore(set: &BackupSet, config: &NodeConfig, extent: Extent) -> Result
     restored.map_err(|error| failed(node, &error))
 }
 
-fn say(set: &BackupSet, testnet: Option<&str>, done: &[(NodeConfig, Restored)], format: Format) {
+/// Prints the result of a restore.
+pub fn say(
+    set: &BackupSet,
+    testnet: Option<&str>,
+    done: &[(NodeConfig, Restored)],
+    format: Format,
+) {
     let manifest = set.manifest();
     let nodes = done.iter().map(|(config, restored)| {
         object! {
@@ -336,7 +252,8 @@ fn say(set: &BackupSet, testnet: Option<&str>, done: &[(NodeConfig, Restored)], 
     output::answer(format, &document, names.join("\n"), said);
 }
 
-fn refused(what: String) -> Failed {
+/// Returns an error that states that nothing was restored.
+pub fn refused(what: String) -> Failed {
     Failed::refused(format!("{what}\n  nothing was restored"))
 }
 

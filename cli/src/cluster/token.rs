@@ -121,7 +121,7 @@ fn find(folder: Option<PathBuf>, cluster: Option<&str>) -> Result<(Cluster, Stri
             Ok((credentials, text(&profile)))
         }
         (None, cluster) => {
-            let profile = atoll_testnet::home::resolve(cluster).map_err(Failed::refused)?;
+            let profile = atoll_pki::home::resolve(cluster).map_err(Failed::refused)?;
             // DIR/users/NAME/profile.toml; in a testnet DIR/profile.toml
             let credentials = [1, 3]
                 .into_iter()

@@ -230,7 +230,7 @@ fn what_is_refused() {
         (&["cluster", "client-cert", &prod, "--name", "client"], "there already"),
         (&["cluster", "client-cert", &prod, "--name", "n4"], "n4"),
         (&["cluster", "client-cert", &prod, "--name", "a/b"], "a/b"),
-        (&["cluster", "renew", &prod, "--all", "--cluster", "x"], "does not talk"),
+        (&["cluster", "renew", &prod, "--all", "--cluster", "x"], "does not connect"),
     ];
     for (arguments, word) in cases {
         let ran = site.run(arguments);

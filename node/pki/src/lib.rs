@@ -21,6 +21,7 @@ pub mod cluster;
 pub mod credentials;
 mod error;
 pub mod files;
+pub mod home;
 pub mod join;
 
 pub use cluster::{Cluster, Plan, Renewed, Valid};

@@ -6,12 +6,12 @@
 use std::path::PathBuf;
 
 use atoll_testnet::{Home, Launcher, Lock, Outage, Testnet, start, stop};
+use atolld::FaultArgs;
 use clap::{Args, Subcommand};
 use futures_util::FutureExt as _;
 
 use crate::{
     exit::{Exit, Failed, Result},
-    faults::FaultArgs,
     output::Format,
 };
 
@@ -24,6 +24,7 @@ mod judge;
 mod logs;
 pub mod meanwhile;
 mod messages;
+pub mod restore;
 mod show;
 mod status;
 mod story;
@@ -321,9 +322,7 @@ async fn lock(testnet: &Testnet) -> Result<Lock> {
     Ok(testnet.lock(launcher()?.lock_limit()).await?)
 }
 
-/// Starts nodes with the program that runs now.
+/// Returns the launcher that starts nodes with the installed `atoll` executable.
 pub fn launcher() -> Result<Launcher> {
-    Launcher::current().map_err(|error| {
-        Failed::new(Exit::Other, format!("cannot find out which program this is: {error}"))
-    })
+    Launcher::current().map_err(|error| Failed::new(Exit::Other, error.to_string()))
 }

@@ -6,7 +6,12 @@ use std::{num::NonZeroU64, sync::Arc};
 use atoll_node::{Faults, testing::faulty_store::Deed};
 use clap::Args;
 
-use crate::exit::{Exit, Failed};
+/// An option that injects a fault was given without `--allow-faults`.
+#[derive(Debug, thiserror::Error)]
+#[error("{option} injects a fault, and fault injection is disabled; add --allow-faults")]
+pub struct FaultsNotAllowed {
+    option: &'static str,
+}
 
 /// What shall go wrong.
 #[derive(Args, Debug)]
@@ -32,16 +37,12 @@ impl FaultArgs {
     ///
     /// # Errors
     /// A fault is asked for and none is allowed.
-    pub fn faults(&self) -> Result<Option<Arc<Faults>>, Failed> {
+    pub fn faults(&self) -> Result<Option<Arc<Faults>>, FaultsNotAllowed> {
         let asked = self.deeds();
         if !self.allow_faults {
             return match asked.first() {
                 None => Ok(None),
-                Some((option, ..)) => {
-                    let what =
-                        format!("{option} breaks the node on purpose, and nobody allowed it");
-                    Err(Failed::new(Exit::Refused, what).hint("add --allow-faults"))
-                }
+                Some(&(option, ..)) => Err(FaultsNotAllowed { option }),
             };
         }
         let faults = Faults::new();

@@ -5,10 +5,7 @@
 
 use std::str::FromStr;
 
-use atoll_testnet::{
-    FaultError, Home, Node, Selectors, Testnet,
-    certificates::{self, CertificateError},
-};
+use atoll_testnet::{FaultError, Home, Node, Selectors, Testnet, certificates};
 use clap::{Args, Subcommand};
 
 use super::{How, Named, words::Delay};
@@ -188,28 +185,6 @@ pub async fn renew_expired(testnet: &Testnet) -> Result<(), Failed> {
         return Ok(());
     }
     Ok(certificates::renew(testnet, &nodes, &mut line).await?)
-}
-
-/// Why certificates are as they were.
-impl From<CertificateError> for Failed {
-    fn from(error: CertificateError) -> Failed {
-        let what = error.to_string();
-        match error {
-            CertificateError::NoAuthority { .. } => {
-                Failed::new(Exit::Refused, what).hint("atoll testnet down && atoll testnet up")
-            }
-            CertificateError::Paused { node } => {
-                Failed::new(Exit::Refused, what).hint(format!("atoll testnet resume {node}"))
-            }
-            CertificateError::NotTaken { node, .. } | CertificateError::StillAnswers { node } => {
-                Failed::new(Exit::Other, what).hint(format!("atoll testnet logs {node}"))
-            }
-            CertificateError::File(_)
-            | CertificateError::Authority(_)
-            | CertificateError::Identity(_)
-            | CertificateError::Probe(_) => Failed::new(Exit::Other, what),
-        }
-    }
 }
 
 #[cfg(test)]

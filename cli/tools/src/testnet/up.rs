@@ -2,10 +2,10 @@
 
 use std::{env, path::PathBuf, time::Duration};
 
+pub use atoll_cli::interrupt::Interrupt;
 use atoll_client::NodeId;
 use atoll_testnet::{Door, Greeting, Home, Testnet, Up, Wish};
 use serde::Serialize;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::{
     UpArgs, launcher,
@@ -13,7 +13,7 @@ use super::{
     status,
 };
 use crate::{
-    exit::{Exit, Failed, Result},
+    exit::Result,
     output::{self, Format, object},
     receipt,
 };
@@ -131,7 +131,9 @@ fn count(number: u32, one: &str, more: &str) -> String {
 
 /// What to type to run this program: `atoll` if the shell finds it, else its path, the shorter way.
 fn typed() -> String {
-    let Ok(program) = env::current_exe().and_then(|program| program.canonicalize()) else {
+    let Ok(program) =
+        atoll_cli::program::locate("atoll").and_then(|program| program.canonicalize())
+    else {
         return "atoll".into();
     };
     let in_path = env::var_os("PATH").and_then(|path| {
@@ -155,42 +157,5 @@ fn greeting_document(greeting: &Greeting) -> impl Serialize {
         put_ms: greeting.put_took.as_secs_f64() * 1000.0,
         get: receipt::of_read(&greeting.get),
         get_ms: greeting.get_took.as_secs_f64() * 1000.0,
-    }
-}
-
-/// Ctrl-C, SIGTERM, or the end of the terminal. From the moment it is expected none of them ends us by itself.
-pub struct Interrupt {
-    signals: [Signal; 3],
-}
-
-impl Interrupt {
-    /// Begins to listen.
-    pub fn expect() -> Result<Interrupt> {
-        let listen = |kind| {
-            let failed =
-                |error| Failed::new(Exit::Other, format!("cannot listen for Ctrl-C: {error}"));
-            signal(kind).map_err(failed)
-        };
-        let signals = [
-            listen(SignalKind::interrupt())?,
-            listen(SignalKind::terminate())?,
-            listen(SignalKind::hangup())?,
-        ];
-        Ok(Interrupt { signals })
-    }
-
-    /// Waits for one of them.
-    pub async fn comes(mut self) {
-        self.next().await;
-    }
-
-    /// Waits for the next of them.
-    pub async fn next(&mut self) {
-        let [interrupt, terminate, hangup] = &mut self.signals;
-        tokio::select! { biased;
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-            _ = hangup.recv() => {}
-        }
     }
 }

@@ -13,7 +13,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{files, files::FileError, testnet::LOCK};
+use crate::files::{self, FileError};
 
 /// The folder that knows all testnets of this user.
 #[derive(Clone, Debug)]
@@ -182,7 +182,7 @@ impl Home {
     /// [`HomeError::File`].
     pub fn names(&self) -> Result<Vec<String>, HomeError> {
         let mut names = self.entries()?;
-        names.retain(|name| self.testnets().join(name).join(crate::spec::FILE).is_file());
+        names.retain(|name| self.testnets().join(name).join(SPEC_FILE).is_file());
         Ok(names)
     }
 
@@ -201,7 +201,7 @@ impl Home {
         let entry = self.entry(name).ok()?;
         let folder = fs::read_link(&entry).ok()?;
         // an attempt that came to nothing leaves its lock there
-        let is_there = [crate::spec::FILE, LOCK].iter().any(|file| entry.join(file).exists());
+        let is_there = [SPEC_FILE, LOCK].iter().any(|file| entry.join(file).exists());
         (!is_there).then_some(folder)
     }
 
@@ -274,7 +274,16 @@ impl Home {
 }
 
 /// The profile within a testnet's folder.
-pub(crate) const PROFILE: &str = "profile.toml";
+pub const PROFILE: &str = "profile.toml";
+
+/// The file that describes a testnet. A directory that contains it is a testnet.
+pub const SPEC_FILE: &str = "testnet.toml";
+
+/// The lock file that serializes commands that start or stop the nodes of a testnet.
+pub const LOCK: &str = "lock";
+
+/// The file in a testnet's directory that contains the URL of its HTTP gateway.
+pub const GATEWAY_URL_FILE: &str = "http/url";
 
 const NAME_BYTES_MAX: usize = 64;
 
@@ -315,7 +324,7 @@ mod tests {
         for name in names {
             let entry = home.entry(name).unwrap();
             fs::create_dir_all(&entry).unwrap();
-            fs::write(entry.join(crate::spec::FILE), "").unwrap();
+            fs::write(entry.join(SPEC_FILE), "").unwrap();
         }
         (folder, home)
     }
@@ -362,7 +371,7 @@ mod tests {
         let (folder, home) = home_with(&["other"]);
         let disk = folder.path().join("disk");
         fs::create_dir_all(&disk).unwrap();
-        fs::write(disk.join(crate::spec::FILE), "").unwrap();
+        fs::write(disk.join(SPEC_FILE), "").unwrap();
         std::os::unix::fs::symlink(&disk, home.entry("dev").unwrap()).unwrap();
         home.set_current("dev").unwrap();
         assert_eq!(home.pick(None).unwrap(), "dev");

@@ -7,18 +7,15 @@ use std::sync::Arc;
 
 use atoll_client::{Client, NodeId, Profile};
 use atoll_ring::{MemberState, Plan, Wish};
+use atoll_testnet::failure::{failed_credentials, failed_start};
 use atoll_testnet::{AddError, Condition, Home, Launcher, Testnet, grow};
+use atolld::FaultArgs;
 use clap::Args;
 
-use super::{
-    Named, launcher,
-    messages::{failed_credentials, failed_start, line},
-    up::Interrupt,
-};
+use super::{Named, launcher, messages::line, up::Interrupt};
 use crate::{
     change::{self, ANSWER_LIMIT, Commit, Stale, change_request},
     exit::{Exit, Failed, Result},
-    faults::FaultArgs,
     output::{self, Format, object},
     request::connect_as,
 };

@@ -7,8 +7,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use atoll_client::NodeId;
 use atoll_testnet::{
-    FaultError, Home, Testnet, certificates,
-    faults::{self, Standing, WishError},
+    Home, Testnet, certificates,
+    faults::{self, Standing},
 };
 use atoll_wire::{FaultList, faults::When};
 use clap::{Args, Subcommand, ValueEnum};
@@ -244,41 +244,4 @@ fn ms(span: Duration) -> u64 {
 
 fn now_ms() -> u64 {
     ms(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
-}
-
-/// Why nothing is broken, and what to do about it.
-impl From<FaultError> for Failed {
-    fn from(error: FaultError) -> Failed {
-        let what = error.to_string();
-        match error {
-            FaultError::NotAllowed { testnet, .. } => {
-                let up = format!("atoll testnet up --name {testnet} --allow-faults");
-                let hint = format!("atoll testnet down {testnet}, then {up}: its data is kept");
-                Failed::new(Exit::Refused, what).hint(hint)
-            }
-            FaultError::Wish(wish) => {
-                let hint = match wish {
-                    WishError::EmptyGroup | WishError::TwoGroups(_) | WishError::OneGroup => {
-                        "groups such as n1,n2 n3; nodes that are not named are one group more"
-                    }
-                    WishError::TooFew { .. } => "atoll testnet add",
-                    WishError::Unknown(_) | WishError::Same(_) | WishError::TooManyNodes(_) => {
-                        return Failed::new(Exit::Refused, what);
-                    }
-                };
-                Failed::new(Exit::Refused, what).hint(hint)
-            }
-            FaultError::List { .. } => Failed::new(Exit::Refused, what),
-            FaultError::Malformed { .. } => {
-                Failed::new(Exit::Refused, what).hint("correct or remove the file")
-            }
-            FaultError::Unheard { node, .. } => Failed::new(Exit::Other, what)
-                .hint(format!("atoll testnet logs {node}; atoll testnet kill {node} if it hangs")),
-            FaultError::Untold { .. } => {
-                let hint = "atoll testnet fault ls shows what is so; then again";
-                Failed::new(Exit::Other, what).hint(hint)
-            }
-            FaultError::Probe(_) | FaultError::File(_) => Failed::new(Exit::Other, what),
-        }
-    }
 }

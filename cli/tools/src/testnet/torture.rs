@@ -15,7 +15,7 @@ use atoll_bench::{Note, Torture, TortureLoad, TortureReport};
 use atoll_client::{Client, NodeId, Profile};
 use atoll_testnet::{
     Home, Launcher, Testnet, Wish,
-    torture::{Ended, FaultKind, FaultRunner, Plan, Said, TortureError},
+    torture::{Ended, FaultKind, FaultRunner, Plan, Said},
 };
 use clap::Args;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -428,18 +428,6 @@ fn default_history(home: &Home, name: &str) -> Result<PathBuf> {
         Failed::new(Exit::Other, format!("cannot make {}: {error}", folder.display()))
     })?;
     Ok(file)
-}
-
-impl From<TortureError> for Failed {
-    fn from(error: TortureError) -> Failed {
-        match error {
-            TortureError::Start(error) => Failed { exit: Exit::Degraded, ..error.into() },
-            TortureError::Open(error) => error.into(),
-            TortureError::File(error) => error.into(),
-            TortureError::Fault(error) => error.into(),
-            TortureError::Well(_) => Failed::new(Exit::Other, error.to_string()),
-        }
-    }
 }
 
 /// A node may have much to read, on a machine where everything else starts, too.

@@ -1,13 +1,13 @@
 //! The command lines of a story, as this program understands them: are there such commands, and whom do they speak to.
 
 use atoll_testnet::story::{Line, Mistake, Story};
-use clap::{Command, CommandFactory as _};
+use clap::Command;
 
 /// Refuses a story with a command or option that does not exist, where it stands.
 ///
 /// Values are looked at by the command itself: what they stand for is not known before the story is told.
 pub fn check(story: &Story) -> Result<(), Mistake> {
-    let mut program = crate::Cli::command();
+    let mut program = crate::all_commands();
     program.build();
     story
         .lines()
@@ -58,7 +58,7 @@ fn check_line(program: &Command, line: &Line) -> Result<(), Mistake> {
 
 /// The words to run for those that are printed: with the name of the testnet, if it is a command for testnets.
 pub fn addressed(words: &[String], testnet: &str) -> Vec<String> {
-    let mut program = crate::Cli::command();
+    let mut program = crate::all_commands();
     program.build();
     let mut command = &program;
     for word in &words[1..] {

@@ -1,0 +1,155 @@
+//! Start-up code shared by the executables, and the hand-over from one executable to another.
+//!
+//! | executable | commands |
+//! |---|---|
+//! | `atoll` | data requests, administration, `serve` |
+//! | `atolld` | `atoll node` |
+//! | `atoll-tools` | `atoll testnet`, `bench`, `tune`, and `cluster restore` for a testnet |
+//!
+//! `atoll` replaces its process image with the other executable, as `git` does for its subcommands.
+//! The process ID, signals, standard streams and exit code therefore need no forwarding.
+
+use std::{
+    env, io,
+    os::unix::process::CommandExt as _,
+    path::{Path, PathBuf},
+    process::{Command, ExitCode},
+};
+
+use clap::{CommandFactory as _, FromArgMatches as _, Subcommand, parser::ValueSource};
+
+use crate::{
+    Cli,
+    exit::{Exit, Failed, Result},
+    stdio,
+};
+
+const SERVER: &str = "atolld";
+const TOOLS: &str = "atoll-tools";
+
+/// Parses the arguments of this process, runs the command and returns its exit code.
+pub fn main<C: Subcommand>(run: impl AsyncFnOnce(Cli<C>) -> Result<()>) -> ExitCode {
+    let result = match parse() {
+        Ok(cli) => runtime().and_then(|runtime| runtime.block_on(run(cli))),
+        Err(error) => print_usage(&error),
+    };
+    match stdio::end(result) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(failed) => failed.report(),
+    }
+}
+
+fn parse<C: Subcommand>() -> Result<Cli<C>, clap::Error> {
+    let matches = Cli::<C>::command().try_get_matches()?;
+    let cluster_is_explicit = matches.value_source("cluster") == Some(ValueSource::CommandLine);
+    Ok(Cli { cluster_is_explicit, ..Cli::from_arg_matches(&matches)? })
+}
+
+fn runtime() -> Result<tokio::runtime::Runtime> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|error| Failed::new(Exit::Other, format!("cannot start the runtime: {error}")))
+}
+
+/// Prints the requested help text, or the usage error.
+fn print_usage(error: &clap::Error) -> Result<()> {
+    // Escape sequences in a quoted argument could not be distinguished from clap's own colors.
+    let quotes_escapes = env::args_os().any(|word| word.as_encoded_bytes().contains(&b'\x1b'));
+    let text = match quotes_escapes {
+        true => error.render().to_string(),
+        false => error.render().ansi().to_string(),
+    };
+    if error.use_stderr() {
+        eprint!("{text}");
+        return Err(Failed::silent(Exit::Refused));
+    }
+    print!("{text}");
+    Ok(())
+}
+
+/// Returns the top-level command that this process was asked to run or to show help for.
+pub(crate) fn requested_command() -> Option<String> {
+    first_command(env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()))
+}
+
+fn first_command(mut arguments: impl Iterator<Item = String>) -> Option<String> {
+    loop {
+        let argument = arguments.next()?;
+        match argument.as_str() {
+            "-o" | "--output" | "--cluster" => drop(arguments.next()),
+            "help" => {}
+            "-h" | "--help" | "-V" | "--version" => return None,
+            option if option.starts_with('-') => {}
+            _ => return Some(argument),
+        }
+    }
+}
+
+/// Finds one of Atoll's executables: beside the running executable, or else in `PATH`.
+///
+/// # Errors
+/// [`io::ErrorKind::NotFound`], with a message that names the executable and the places searched.
+pub fn locate(name: &str) -> io::Result<PathBuf> {
+    let own = env::current_exe()?;
+    let directory = own.parent().unwrap_or(Path::new("/"));
+    let path = env::var_os("PATH").unwrap_or_default();
+    let in_path = env::split_paths(&path).filter(|entry| entry.is_absolute());
+    let mut candidates =
+        [directory.to_owned()].into_iter().chain(in_path).map(|dir| dir.join(name));
+    candidates.find(|file| file.is_file()).ok_or_else(|| {
+        let what = format!("{name} is not installed in {} or in PATH", directory.display());
+        io::Error::new(io::ErrorKind::NotFound, what)
+    })
+}
+
+/// Returns true if the executable with the test tools is installed.
+pub(crate) fn has_tools() -> bool {
+    locate(TOOLS).is_ok()
+}
+
+/// Replaces this process with the tools and passes all arguments on. Returns only on failure.
+pub(crate) fn exec_tools() -> Failed {
+    exec_with(TOOLS, |tools| tools.args(env::args_os().skip(1)))
+}
+
+/// Replaces this process with the server. Returns only on failure.
+pub(crate) fn exec_server(command: &atolld::NodeCommand) -> Failed {
+    exec_with(SERVER, |server| server.args(command.to_arguments()))
+}
+
+fn exec_with(name: &str, configure: impl FnOnce(&mut Command) -> &mut Command) -> Failed {
+    match locate(name) {
+        Ok(path) => {
+            let error = configure(&mut Command::new(&path)).exec();
+            Failed::new(Exit::Other, format!("cannot run {}: {error}", path.display()))
+        }
+        Err(error) => Failed::new(Exit::Other, format!("cannot run this command: {error}"))
+            .hint(format!("`cargo build --release` builds {name}; install it beside atoll")),
+    }
+}
+
+impl From<atolld::FaultsNotAllowed> for Failed {
+    fn from(error: atolld::FaultsNotAllowed) -> Failed {
+        Failed::refused(error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn command_is_found_after_global_options() {
+        for (line, expected) in [
+            ("testnet up", Some("testnet")),
+            ("-o json --cluster bench get k", Some("get")),
+            ("--output=json -ojson bench run", Some("bench")),
+            ("help testnet up", Some("testnet")),
+            ("put testnet bench", Some("put")),
+            ("--help testnet", None),
+            ("--cluster", None),
+        ] {
+            let found = first_command(line.split(' ').map(str::to_owned));
+            assert_eq!(found.as_deref(), expected, "{line}");
+        }
+    }
+}

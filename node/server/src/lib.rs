@@ -1,0 +1,160 @@
+//! The command line of the server. `atolld run` runs one node of a cluster.
+//!
+//! `atoll node run` parses the same arguments and then executes `atolld`. This package must not
+//! depend on the test tools; `.ci/run` checks that.
+
+use std::{ffi::OsString, io::Write as _, num::NonZeroUsize, path::PathBuf, process::ExitCode};
+
+use atoll_node::{NodeConfig, RunError};
+use clap::Subcommand;
+use futures_util::FutureExt as _;
+use tokio::signal::unix::{SignalKind, signal};
+use tracing_subscriber::{
+    filter::Targets, layer::SubscriberExt as _, util::SubscriberInitExt as _,
+};
+
+mod faults;
+
+pub use faults::{FaultArgs, FaultsNotAllowed};
+
+/// Run a node.
+#[derive(Subcommand)]
+pub enum NodeCommand {
+    /// Run a node in the foreground until it is told to stop
+    ///
+    /// Logs go to the standard error; ATOLL_LOG sets how much (error, warn, info, debug). SIGTERM and Ctrl-C stop it in
+    /// order: what is acknowledged is on disk either way.
+    #[command(after_help = "\
+Example:
+  atolld run --config /etc/atoll/n1/node.toml
+
+`atoll testnet up` writes such files; read one to see every setting.")]
+    Run {
+        /// The node's settings
+        #[arg(long, value_name = "FILE")]
+        config: PathBuf,
+
+        /// This node has never run: its data directory may be empty, and nothing is missing
+        #[arg(long)]
+        first_start: bool,
+
+        /// Threads for requests, if the settings have no `threads` [default: one per core]
+        #[arg(long, env = "ATOLL_THREADS", value_name = "N", value_parser = threads)]
+        default_threads: Option<NonZeroUsize>,
+
+        /// Fault injection
+        #[command(flatten)]
+        faults: FaultArgs,
+    },
+}
+
+impl NodeCommand {
+    /// Returns the arguments with which `atolld` runs this command.
+    pub fn to_arguments(&self) -> Vec<OsString> {
+        let NodeCommand::Run { config, first_start, default_threads, faults } = self;
+        let mut config_option = OsString::from("--config=");
+        config_option.push(config);
+        let mut arguments = vec!["run".into(), config_option];
+        arguments.extend(first_start.then(|| "--first-start".into()));
+        arguments.extend(default_threads.map(|count| format!("--default-threads={count}").into()));
+        arguments.extend(faults.to_arguments().into_iter().map(OsString::from));
+        arguments
+    }
+}
+
+// These exit codes have the same meaning for `atoll`.
+const EXIT_OTHER: u8 = 1;
+const EXIT_REFUSED: u8 = 2;
+const EXIT_STORAGE_FAILED: u8 = 10;
+const EXIT_REMOVED: u8 = 12;
+
+/// Runs a node until it receives SIGTERM or SIGINT, or until it fails. Returns the exit code.
+pub fn run(command: NodeCommand) -> ExitCode {
+    let NodeCommand::Run { config, first_start, default_threads, faults } = command;
+    let faults = match faults.faults() {
+        Ok(faults) => faults,
+        Err(error) => return report(EXIT_REFUSED, &error),
+    };
+    // Every file that the node creates is private to its user.
+    rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
+    init_logging();
+    let mut config = match NodeConfig::load(&config) {
+        Ok(config) => config,
+        Err(error) => return report(EXIT_REFUSED, &error),
+    };
+    config.threads = config.threads.or(default_threads);
+    let ready = |node, address| tracing::info!(%node, %address, "ready");
+    match atoll_node::run(config, first_start, faults, ready, stop_signal().boxed_local()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => report(exit_code(&error), &error),
+    }
+}
+
+fn exit_code(error: &RunError) -> u8 {
+    match error {
+        RunError::Config(_)
+        | RunError::Directory(_)
+        | RunError::Faults { .. }
+        | RunError::Listen { .. }
+        | RunError::Copied { .. } => EXIT_REFUSED,
+        RunError::Threads(_) => EXIT_OTHER,
+        RunError::Removed { .. } => EXIT_REMOVED,
+        RunError::Storage(_) | RunError::Engine { .. } | RunError::Alone(_) => EXIT_STORAGE_FAILED,
+    }
+}
+
+/// Prints an error. Control characters are escaped, because the text may quote a file.
+fn report(code: u8, error: &dyn std::error::Error) -> ExitCode {
+    let mut text = String::new();
+    for character in error.to_string().chars() {
+        match character.is_control() && !matches!(character, '\n' | '\t') {
+            true => text.extend(character.escape_default()),
+            false => text.push(character),
+        }
+    }
+    // A failure to write must not change the exit code.
+    let _ = writeln!(std::io::stderr(), "error: {text}");
+    ExitCode::from(code)
+}
+
+fn threads(typed: &str) -> Result<NonZeroUsize, String> {
+    atoll_node::config::threads(typed.parse().map_err(|_| "no whole number")?)
+}
+
+/// Sends log records to standard error, filtered by `ATOLL_LOG`.
+pub fn init_logging() {
+    let levels = std::env::var("ATOLL_LOG").ok().and_then(|levels| levels.parse::<Targets>().ok());
+    let levels = levels.unwrap_or_else(|| QUIET.parse().expect("a test reads it"));
+    let lines = tracing_subscriber::fmt::layer()
+        .with_writer(std::io::stderr)
+        .with_target(false)
+        .with_ansi(false)
+        .log_internal_errors(false); // on stderr, and a full disk there would end the node
+    tracing_subscriber::registry().with(levels).with(lines).init();
+}
+
+async fn stop_signal() {
+    let (Ok(mut terminate), Ok(mut interrupt)) =
+        (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
+    else {
+        return std::future::pending().await;
+    };
+    tokio::select! { biased;
+        _ = terminate.recv() => {}
+        _ = interrupt.recv() => {}
+    }
+}
+
+/// What is logged unless `ATOLL_LOG` says otherwise. The library of the membership log tells of each vote, and complains of
+/// each message to a voter that is away, twice a second; what comes of it the node says itself, once.
+const QUIET: &str = "info,openraft=error,openraft::replication=off";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_usual_levels_can_be_read() {
+        QUIET.parse::<Targets>().expect("levels");
+    }
+}

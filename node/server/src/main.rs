@@ -1,0 +1,24 @@
+//! The `atolld` executable.
+
+use std::process::ExitCode;
+
+use clap::Parser;
+
+/// With the C library's allocator, a node spends a fifth of its CPU time on allocation.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// The Atoll server. Use `atoll` to read and write data and to administer a cluster.
+#[derive(Parser)]
+#[command(name = "atolld", version, arg_required_else_help = true)]
+#[command(after_help = "\
+Exit codes: 0 stopped on request, 1 other error, 2 invalid arguments, settings or data directory,
+10 storage error, 12 the node was removed from the ring.")]
+struct Arguments {
+    #[command(subcommand)]
+    command: atolld::NodeCommand,
+}
+
+fn main() -> ExitCode {
+    atolld::run(Arguments::parse().command)
+}
