@@ -10,6 +10,7 @@ mod batches;
 mod blocking;
 mod bucket;
 mod buckets;
+mod change_cost;
 mod cluster;
 mod collection;
 mod coordinators;
@@ -17,7 +18,9 @@ mod counting;
 mod doubt;
 mod dump;
 mod durability;
+mod engine;
 mod exchange;
+mod exchange_cost;
 mod expiry;
 mod explain;
 mod failing_disk;
@@ -32,6 +35,7 @@ mod layering;
 mod list;
 mod load_shedding;
 mod many;
+mod move_cost;
 mod permissions;
 mod quarantine;
 mod quorums;
@@ -51,3 +55,8 @@ mod tombstones;
 mod trace;
 mod transactions;
 mod versions;
+mod voters;
+
+/// The allocator of the server, so that the cost tests measure what it would do.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -11,6 +11,7 @@ mod garbage;
 mod hostile;
 mod house;
 mod link_faults;
+mod memory;
 mod peers;
 mod raw;
 mod renewal;

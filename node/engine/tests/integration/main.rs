@@ -1,0 +1,4 @@
+//! Integration tests of the storage engine: crashes, I/O errors and concurrent readers.
+
+mod crashes;
+mod threads;

@@ -1,0 +1,13 @@
+//! Integration tests of the ring: views, placement, quorums and changes of membership.
+
+mod changes;
+mod moves;
+mod placement;
+mod plan;
+mod quorum;
+mod rules;
+mod tally;
+mod tolerance;
+mod update;
+mod view;
+mod voters;
