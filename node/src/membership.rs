@@ -143,10 +143,6 @@ pub(crate) async fn propose(membership: Arc<Membership>, caller: Caller, asked: 
         return failed(Failure::refused(ErrorCode::Malformed, "these bytes are no command"));
     };
     if !caller.holder.roles.contains(Role::Operator) && !is_of(&caller, &command) {
-        if asked.hops > 0 {
-            // a node of an earlier version passes on what an operator has asked of it
-            return frozen(format!("operators ask {} themselves", membership.cluster.id));
-        }
         let detail =
             "only an operator changes the ring; a node may register, join and renew itself";
         return failed(Failure::refused(ErrorCode::NotPermitted, detail));

@@ -15,6 +15,7 @@ pub struct Member {
     /// Which life of the node this is. Together with the id it makes the actor of its dots.
     pub incarnation: u32,
     /// Where the others reach it.
+    #[serde(with = "address_text")]
     pub address: SocketAddr,
     /// What fails together: a rack, a room, a region. The owners of a partition are spread over
     /// zones; a cluster that does not care gives all its nodes the same zone.
@@ -24,6 +25,22 @@ pub struct Member {
     pub weight: u32,
     /// How far it takes part.
     pub state: MemberState,
+}
+
+/// Serializes an address as text in every format. Serde's binary form omits the IPv6 scope ID.
+mod address_text {
+    use std::net::SocketAddr;
+
+    use serde::de::Error as _;
+    use serde::{Deserialize as _, Deserializer, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(address: &SocketAddr, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_str(address)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<SocketAddr, D::Error> {
+        String::deserialize(from)?.parse().map_err(D::Error::custom)
+    }
 }
 
 /// How far a member takes part.

@@ -22,10 +22,10 @@
 
 use std::collections::BTreeMap;
 
-use serde::de::{Deserializer, Visitor};
+use serde::de::{DeserializeOwned, Deserializer, Visitor};
 use serde::{Serialize as _, Serializer};
 
-use crate::encoding::{DecodeError, Reader, Writer};
+use crate::encoding::{DecodeError, strip_format};
 use crate::placement::REPLICAS_MAX;
 use crate::token::PARTITIONS_MAX;
 use crate::{NodeId, Partition, bounded};
@@ -72,29 +72,29 @@ impl Visitor<'_> for Encoded {
 }
 
 fn encode(targets: &Targets) -> Vec<u8> {
-    let mut out = Writer(vec![FORMAT]);
-    out.number(targets.len() as u64);
+    let mut out = vec![FORMAT];
+    write(&mut out, targets.len() as u64);
     let mut lengths = targets.values().map(Vec::len);
     let first = lengths.next();
     let length = first.filter(|first| lengths.all(|length| length == *first));
-    out.number(length.map_or(0, |length| length as u64 + 1));
+    write(&mut out, length.map_or(0, |length| length as u64 + 1));
     let common = common(targets);
-    out.number(common.map_or(0, |node| u64::from(node.0) + 1));
+    write(&mut out, common.map_or(0, |node| u64::from(node.0) + 1));
     let mut last = 0;
     for (partition, target) in targets {
-        out.number(u64::from(partition.0 - last));
+        write(&mut out, u64::from(partition.0 - last));
         last = partition.0;
         if length.is_none() {
-            out.number(target.len() as u64);
+            write(&mut out, target.len() as u64);
         }
         let seat = common.and_then(|node| target.iter().position(|owner| *owner == node));
         if common.is_some() {
-            out.number(seat.map_or(0, |seat| seat as u64 + 1));
+            write(&mut out, seat.map_or(0, |seat| seat as u64 + 1));
         }
         let others = target.iter().enumerate().filter(|(index, _)| Some(*index) != seat);
-        others.for_each(|(_, owner)| out.number(u64::from(owner.0)));
+        others.for_each(|(_, owner)| write(&mut out, u64::from(owner.0)));
     }
-    out.0
+    out
 }
 
 /// The node that most targets have: more than half of them, or naming its seat costs more than it
@@ -109,33 +109,30 @@ fn common(targets: &Targets) -> Option<NodeId> {
 }
 
 fn decode(bytes: &[u8]) -> Result<Targets, DecodeError> {
-    let mut rest = Reader(bytes);
-    let format = rest.byte()?;
-    if format != FORMAT {
-        return Err(DecodeError::Format { format });
-    }
-    let moves: u32 = rest.small()?;
+    let rest = &mut strip_format(bytes, FORMAT)?;
+    let moves: u32 = read(rest)?;
     if moves > PARTITIONS_MAX {
         return Err(DecodeError::Damaged);
     }
-    let length = rest.number()?.checked_sub(1);
-    let common = match rest.number()?.checked_sub(1) {
+    let length = read::<u64>(rest)?.checked_sub(1);
+    let common = match read::<u64>(rest)?.checked_sub(1) {
         Some(id) => Some(NodeId(u32::try_from(id).map_err(|_| DecodeError::Damaged)?)),
         None => None,
     };
     let mut last = None;
-    let targets = rest.repeat(moves, |rest| {
-        let step: u16 = rest.small()?;
+    let mut targets = Targets::new();
+    for _ in 0..moves {
+        let step: u16 = read(rest)?;
         let is_again = last.is_some() && step == 0;
         let at = last.unwrap_or(0_u16).checked_add(step).filter(|_| !is_again);
         let partition = Partition(at.ok_or(DecodeError::Damaged)?);
         last = at;
         let length = match length {
             Some(length) => length,
-            None => rest.number()?,
+            None => read::<u64>(rest)?,
         };
         let seat = match common {
-            Some(_) => rest.number()?.checked_sub(1),
+            Some(_) => read::<u64>(rest)?.checked_sub(1),
             None => None,
         };
         if length > u64::from(REPLICAS_MAX) || seat.is_some_and(|seat| seat >= length) {
@@ -143,14 +140,26 @@ fn decode(bytes: &[u8]) -> Result<Targets, DecodeError> {
         }
         let owner = |index: u64| match common {
             Some(node) if Some(index) == seat => Ok(node),
-            Some(_) | None => Ok(NodeId(rest.small()?)),
+            Some(_) | None => Ok(NodeId(read(rest)?)),
         };
-        Ok((partition, (0..length).map(owner).collect::<Result<Vec<NodeId>, DecodeError>>()?))
-    })?;
-    if !rest.0.is_empty() {
+        targets.insert(partition, (0..length).map(owner).collect::<Result<_, DecodeError>>()?);
+    }
+    if !rest.is_empty() {
         return Err(DecodeError::Damaged);
     }
-    Ok(targets.into_iter().collect())
+    Ok(targets)
+}
+
+/// Appends a varint.
+fn write(out: &mut Vec<u8>, number: u64) {
+    postcard::to_io(&number, out).expect("writing to memory does not fail");
+}
+
+/// Removes a varint from the front of `rest`.
+fn read<T: DeserializeOwned>(rest: &mut &[u8]) -> Result<T, DecodeError> {
+    let (number, remaining) = postcard::take_from_bytes(rest).map_err(|_| DecodeError::Damaged)?;
+    *rest = remaining;
+    Ok(number)
 }
 
 #[cfg(test)]

@@ -113,7 +113,7 @@ fn harm(node: u16) -> Vec<Request> {
         Request::RepairStatus(RepairQuery {}),
         Request::RepairRun(RepairRun { partition: Some(1), accept_loss: true }),
         Request::Moves(MovesQuery {}),
-        Request::Propose(Propose { hops: 1, command: command.into() }),
+        Request::Propose(Propose { command: command.into() }),
         Request::Raft(Raft { message: garbage(&mut SeededRng::of_seed(1), 64) }),
         change(Change::Create(creation), none()),
         change(Change::Drop(BucketId::default_bucket(3)), none()),
@@ -178,7 +178,7 @@ fn nonsense(chance: &mut SeededRng) -> Request {
         11 => Request::Entries(Entries { partition, n, level, fingerprints: tail }),
         12 => Request::Raft(Raft { message: tail }),
         15 => Request::Batch(Batch { requests: tail }),
-        13 => Request::Propose(Propose { hops: small, command: tail }),
+        13 => Request::Propose(Propose { command: tail }),
         14 => {
             let commit = atoll_wire::Commit { sequence: number, chain: number };
             let node = small.into();

@@ -150,7 +150,7 @@ impl Client {
         timeout: Duration,
     ) -> Result<Registry, RequestError> {
         let options = Options { timeout: Some(timeout), via, ..Options::default() };
-        let query = Request::Buckets(BucketsQuery { have: 0, access: true });
+        let query = Request::Buckets(BucketsQuery { have: 0 });
         match self.send(&Bytes::new(), &query, &options).await? {
             (node, Reply::Buckets(known)) => {
                 let registry = Registry::decode(&known.registry, self.view().bucket_n())

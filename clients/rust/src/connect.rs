@@ -261,7 +261,7 @@ fn first_envelope(role: Role) -> Envelope {
 }
 
 async fn fetch_buckets(link: &Link, role: Role, replicas: u8) -> Option<Registry> {
-    let request = Request::Buckets(BucketsQuery { have: 0, access: true });
+    let request = Request::Buckets(BucketsQuery { have: 0 });
     let envelope = first_envelope(role);
     let call = link.call(Lane::Control, &envelope, &request);
     let limit = Duration::from_millis(u64::from(VIEW_LIMIT_MS));

@@ -136,7 +136,7 @@ impl Client {
         timeout: Duration,
     ) -> Result<Epoch, ProposeError> {
         let command = postcard::to_stdvec(command).expect("a command is plain data").into();
-        let request = Request::Propose(Propose { hops: 0, command });
+        let request = Request::Propose(Propose { command });
         let options = Options { timeout: Some(timeout), via: Some(node), ..Options::default() };
         match self.send(&Bytes::new(), &request, &options).await {
             Ok((_, Reply::Proposed(proposed))) => Ok(Epoch(proposed.epoch)),

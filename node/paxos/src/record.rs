@@ -54,10 +54,10 @@ impl Record {
     ///
     /// ```text
     ///   greatest step that may be forgotten | operations, oldest first: id, 16 bytes | step | what came of it
-    ///   revision before the present one; or ten bytes 0xff | that revision | greatest token | what is kept of transactions
+    ///   previous revision | greatest token and transactions, unless both are empty
     /// ```
     /// Steps are given as what is added to the one before, and revisions as how far they lie behind the step: an operation takes about
-    /// twenty bytes. Earlier versions have written less: what is not there is nothing.
+    /// twenty bytes.
     ///
     /// # Panics
     /// Never: what is written is plain data.
@@ -75,16 +75,13 @@ impl Record {
             };
             Kept { id: id.to_be_bytes(), after: step - std::mem::replace(&mut last, *step), came }
         });
-        let kept = postcard::to_stdvec(&(self.forgotten, kept.collect::<Vec<_>>()));
-        let mut kept = kept.expect("plain data");
-        let mut append = |part: postcard::Result<Vec<u8>>| kept.extend(part.expect("plain data"));
-        if self.token == 0 && self.transactions == Transactions::default() {
-            append(postcard::to_stdvec(&self.before));
+        let kept = (self.forgotten, kept.collect::<Vec<_>>(), self.before);
+        let bytes = if self.token == 0 && self.transactions == Transactions::default() {
+            postcard::to_stdvec(&kept)
         } else {
-            append(Ok(NOT_FOR_OLDER.into()));
-            append(postcard::to_stdvec(&(self.before, self.token, &self.transactions)));
-        }
-        kept
+            postcard::to_stdvec(&(kept, self.token, &self.transactions))
+        };
+        bytes.expect("plain data")
     }
 
     /// What a reader has to know, as it lies in what is remembered.
@@ -261,21 +258,11 @@ struct Remembered {
     transactions: Transactions,
 }
 
-/// No number of 64 bits begins so. Versions that know neither tokens nor transactions look for a number here: they refuse the record, and do not
-/// write it again without them.
-const NOT_FOR_OLDER: [u8; 10] = [0xff; 10];
-
 fn read(operations: &[u8]) -> Option<Remembered> {
-    let ((forgotten, kept), rest) = postcard::take_from_bytes(operations).ok()?;
-    let memory = Remembered { forgotten, kept, ..Remembered::default() };
-    if rest.is_empty() {
-        return Some(memory); // from before the first watch
-    }
-    let Some(rest) = rest.strip_prefix(&NOT_FOR_OLDER) else {
-        return Some(Remembered { before: postcard::from_bytes(rest).ok()?, ..memory });
-    };
-    let (before, token, transactions) = postcard::from_bytes(rest).ok()?;
-    Some(Remembered { before, token, transactions, ..memory })
+    let ((forgotten, kept, before), rest) = postcard::take_from_bytes(operations).ok()?;
+    let (token, transactions) =
+        if rest.is_empty() { Default::default() } else { postcard::from_bytes(rest).ok()? };
+    Some(Remembered { forgotten, kept, before, token, transactions })
 }
 
 /// An operation as it is kept.
@@ -372,20 +359,6 @@ mod tests {
         assert_eq!(record.apply(&wrong, 0), Outcome::NotMet { revision: 0 });
         assert_eq!(record.apply(&put(2, Condition::None, 7), 0), Outcome::Outdated { token: 9 });
         assert!(record.apply(&put(3, Condition::None, 9), 0).is_done());
-    }
-
-    /// A version that knows no tokens refuses a record with one: it would write it again without.
-    #[test]
-    fn an_older_version_refuses_what_it_would_lose() {
-        let as_before = |record: &Record| {
-            let operations = record.operations();
-            let ((_, _), rest): ((u64, Vec<Kept>), _) =
-                postcard::take_from_bytes(&operations).expect("as ever");
-            postcard::from_bytes::<u64>(rest).ok()
-        };
-        let plain = Record { before: 7, ..Record::default() };
-        assert_eq!(as_before(&plain), Some(7));
-        assert_eq!(as_before(&Record { token: 9, ..plain }), None);
     }
 
     /// Each increment says its sum. What is no number stays what it is, and so does one that is too large.

@@ -32,7 +32,7 @@ use crate::storage::{Space, meta, rows};
 const MAGIC: &[u8; 12] = b"atoll-backup";
 
 /// What this version writes and reads.
-pub const FORMAT: u32 = 1;
+pub const FORMAT: u32 = 2;
 
 /// Bytes of the head before its check.
 const HEAD_BYTES: usize = 52;
@@ -100,7 +100,8 @@ pub enum FileError {
         path: PathBuf,
     },
     /// Written by another version.
-    #[error("{} has format {format}, and this program reads format {FORMAT}", path.display())]
+    #[error("{} has backup format {format}, but this version of Atoll supports only format {FORMAT}; \
+         restore it with the version that wrote it", path.display())]
     Format {
         /// The file.
         path: PathBuf,

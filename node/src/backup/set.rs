@@ -30,7 +30,7 @@ pub const MANIFEST: &str = "backup.toml";
 const VIEW: &str = "view.json";
 
 /// The format of the folder.
-pub const FORMAT: u32 = 1;
+pub const FORMAT: u32 = 2;
 
 const HEADING: &str = "\
 # A backup of an Atoll cluster. How to restore it: atoll cluster restore --help
@@ -113,7 +113,8 @@ pub enum SetError {
         reason: String,
     },
     /// Written by another version.
-    #[error("{} has format {format}, and this program reads format {FORMAT}", path.display())]
+    #[error("{} has backup format {format}, but this version of Atoll supports only format {FORMAT}; \
+         restore it with the version that wrote it", path.display())]
     Format {
         /// The file.
         path: PathBuf,
@@ -323,7 +324,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let open = |count: &str| {
             let text = format!(
-                "format = 1\nbackup = \"{0}\"\ncluster = \"{0}\"\ntaken = \"\"\ntaken_ms = 0\nversion = \"\"\nepoch = 1\nview = \"\"\n\
+                "format = 2\nbackup = \"{0}\"\ncluster = \"{0}\"\ntaken = \"\"\ntaken_ms = 0\nversion = \"\"\nepoch = 1\nview = \"\"\n\
                  {count}\n[[nodes]]\nnode = \"n1\"\nrows = 1\nbytes = 1\nseal = \"\"\n",
                 "07".repeat(16)
             );

@@ -135,7 +135,7 @@ impl Cluster {
                     }
                 }
             }
-            Err(CallError::Unsendable(_)) => {} // the other side is of an earlier version
+            Err(CallError::Unsendable(_)) => {} // nothing was sent; the requests go singly
             other => {
                 for asked in asked.iter_mut().filter_map(Option::take) {
                     let _ = asked.answer.send(other.clone());

@@ -90,7 +90,7 @@ async fn propose(membership: &Arc<Membership>, command: Command) -> Result<Epoch
         address: None,
     };
     let command = postcard::to_stdvec(&command).expect("plain data").into();
-    match membership::propose(membership.clone(), caller, Propose { hops: 0, command }).await {
+    match membership::propose(membership.clone(), caller, Propose { command }).await {
         Reply::Proposed(proposed) => Ok(Epoch(proposed.epoch)),
         Reply::Failed(failure) => Err(failure.detail),
         other => Err(format!("an answer that is none: {other:?}")),

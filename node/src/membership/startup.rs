@@ -290,8 +290,7 @@ fn second_process(node: NodeId, peer: NodeId) -> StoreError {
 async fn learn_buckets(replica: &LocalReplica, others: &[NodeId]) {
     let have = replica.buckets.digest();
     for (peer, reply) in
-        ask_all(&replica.cluster, others, Request::Buckets(BucketsQuery { have, access: true }))
-            .await
+        ask_all(&replica.cluster, others, Request::Buckets(BucketsQuery { have })).await
     {
         if let Reply::Buckets(known) = reply {
             gossip::take_over(replica, peer, &known).await;

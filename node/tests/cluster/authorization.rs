@@ -98,7 +98,7 @@ async fn a_certificate_alone_opens_nothing() {
                 ballot: None,
             }),
             Request::Raft(Raft { message: Bytes::from_static(&[1, 0, 0]) }),
-            Request::Buckets(BucketsQuery { have: 0, access: true }),
+            Request::Buckets(BucketsQuery { have: 0 }),
         ]
     };
     for from in [None, Some(REMOVED), Some(INVITED), Some(STRANGER)] {
@@ -184,7 +184,7 @@ async fn only_a_stranded_node_asks_strangers_for_a_view() {
     let speak = async || {
         for _ in 0..20 {
             let envelope = envelope(&cluster, Epoch(1000));
-            let asked = Request::Buckets(BucketsQuery { have: 0, access: true });
+            let asked = Request::Buckets(BucketsQuery { have: 0 });
             let answer = port.call(node, Lane::Control, envelope, asked).await;
             assert!(matches!(answer, Ok((_, Reply::Failed(_)))), "{answer:?}");
         }

@@ -56,7 +56,7 @@ fn client(cluster: &Cluster, bucket: BucketId) -> Client {
 
 /// All that a node knows of buckets.
 async fn known(cluster: &Cluster, node: NodeId) -> Registry {
-    let request = Request::Buckets(BucketsQuery { have: 0, access: true });
+    let request = Request::Buckets(BucketsQuery { have: 0 });
     match cluster.client().call(node, request, 1000).await {
         Ok(Reply::Buckets(Buckets { registry, .. })) => {
             Registry::decode(&registry, cluster.view.bucket_n()).expect("a registry")

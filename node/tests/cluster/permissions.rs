@@ -239,24 +239,11 @@ async fn nobody_is_shut_out_by_mistake() {
     assert!(cluster.clock(N3).wall_ms() > 0);
 
     for (who, sees) in [(ann(), 0), (operator(), 1)] {
-        let query = Request::Buckets(BucketsQuery { have: 0, access: true });
+        let query = Request::Buckets(BucketsQuery { have: 0 });
         let Ok(Reply::Buckets(known)) = ask(&cluster, N3, &who, query).await else {
             panic!("everybody sees buckets")
         };
         let registry = Registry::decode(&known.registry, 3).expect("a registry");
         assert_eq!(registry.access().revoked().count(), sees, "{}", who.name);
-    }
-}
-
-/// Clients and nodes of the version before cannot read grants: with them in the answer they knew no bucket at all any more.
-#[tokio::test(start_paused = true)]
-async fn earlier_versions_are_told_of_buckets_alone() {
-    let cluster = closed().await;
-    for who in [ann(), operator()] {
-        let query = Request::Buckets(BucketsQuery { have: 0, access: false });
-        let Ok(Reply::Buckets(known)) = ask(&cluster, N3, &who, query).await else {
-            panic!("everybody sees buckets")
-        };
-        assert_eq!(known.registry, Registry::new(3).encode(), "{}", who.name);
     }
 }

@@ -153,11 +153,9 @@ async fn a_member_does_not_speak_for_others() {
     let away = "127.0.0.1:9".parse().expect("an address");
     for command in [Command::Readdress { node: leader, address: away }, invite(1), Command::Cancel]
     {
-        for hops in 0..3 {
-            let reply = group.ask_as_node(member, leader, hops, &command).await;
-            let Reply::Failed(refusal) = reply else { panic!("{command} was taken: {reply:?}") };
-            assert_eq!(refusal.effect, Effect::NotApplied);
-        }
+        let reply = group.ask_as_node(member, leader, &command).await;
+        let Reply::Failed(refusal) = reply else { panic!("{command} was taken: {reply:?}") };
+        assert_eq!(refusal.effect, Effect::NotApplied);
     }
     assert_eq!(group.ask(member, &invite(2)).await, Ok(Epoch(2)));
 }

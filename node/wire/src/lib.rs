@@ -75,8 +75,8 @@ pub use trace::{Deed, Step, Trace};
 
 /// Which messages this version understands. Counts up with each release that brings a new kind of message, or a new word in an
 /// old one. Both sides say theirs in the handshake.
-pub const PROTOCOL: u16 = 4;
+pub const PROTOCOL: u16 = 5;
 
 /// The protocol's name in the TLS handshake. It changes only when neighbours cannot understand each other any more; a peer that
 /// offers no common one is refused there.
-pub const ALPN: &[u8] = b"atoll/2";
+pub const ALPN: &[u8] = b"atoll/3";

@@ -66,8 +66,12 @@ pub const STATE_BYTES_MAX: usize = 16 << 20;
 /// else: fifteen such sides fit.
 pub const STATE_TAIL_BYTES_MAX: usize = 15 * STATE_BYTES_MAX;
 
-/// Largest tail of a frame that carries a view. 65,536 partitions with 5 owners of three bytes each fit.
-pub const VIEW_TAIL_BYTES_MAX: usize = 4 << 20;
+/// Largest tail of a frame that carries a view. The largest valid view takes 18 MiB: 65,536
+/// partitions with 16 owners, a move and a planned move each, and node IDs of five bytes.
+pub const VIEW_TAIL_BYTES_MAX: usize = 20 << 20;
+
+/// Largest tail of a frame that carries a membership command or a report on all partitions.
+pub const PARTITIONS_TAIL_BYTES_MAX: usize = 4 << 20;
 
 /// Largest tail of a frame in which trees are compared. The roots of 65,536 partitions fit, and so do the entries of
 /// leaves with 32,768 keys; whoever has more asks several times.

@@ -11,8 +11,6 @@ use crate::parts;
 /// Asks for a change of the ring. Whoever does not lead the log says who does.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Propose {
-    /// How often it was passed on: never, but by nodes of earlier versions.
-    pub hops: u8,
     /// Tail: the [`atoll_ring::Command`] in postcard.
     #[serde(skip)]
     pub command: Bytes,

@@ -14,8 +14,9 @@ use crate::{
     frame::{Encoded, FLAG_FAILED, FLAG_REPLY, encode},
     limits::{
         COMPARE_TAIL_BYTES_MAX, DUMP_TAIL_BYTES_MAX, FLOORS_TAIL_BYTES_MAX, KEYS_TAIL_BYTES_MAX,
-        MANY_TAIL_BYTES_MAX, OPERATION_TAIL_BYTES_MAX, REGISTRY_TAIL_BYTES_MAX,
-        STATE_TAIL_BYTES_MAX, TRANSACTION_TAIL_BYTES_MAX, VIEW_TAIL_BYTES_MAX,
+        MANY_TAIL_BYTES_MAX, OPERATION_TAIL_BYTES_MAX, PARTITIONS_TAIL_BYTES_MAX,
+        REGISTRY_TAIL_BYTES_MAX, STATE_TAIL_BYTES_MAX, TRANSACTION_TAIL_BYTES_MAX,
+        VIEW_TAIL_BYTES_MAX,
     },
 };
 
@@ -185,15 +186,15 @@ messages! {
     /// How are you?
     Status = 4, ANYBODY: StatusQuery => Status;
     /// How does your repair stand?
-    RepairStatus = 5, OPERATORS: RepairQuery => RepairStatus { partitions <= VIEW_TAIL_BYTES_MAX };
+    RepairStatus = 5, OPERATORS: RepairQuery => RepairStatus { partitions <= PARTITIONS_TAIL_BYTES_MAX };
     /// Compare now.
     RepairRun = 6, OPERATORS: RepairRun => RepairRun;
     /// Give me your raw states.
     Dump = 7, OPERATORS: Dump => Dumped { rows <= DUMP_TAIL_BYTES_MAX };
     /// Change the ring.
-    Propose = 8, NODES_AND_OPERATORS: Propose { command <= VIEW_TAIL_BYTES_MAX } => Proposed;
+    Propose = 8, NODES_AND_OPERATORS: Propose { command <= PARTITIONS_TAIL_BYTES_MAX } => Proposed;
     /// How do your moves go?
-    Moves = 9, NODES_AND_OPERATORS: MovesQuery => Moves { moves <= VIEW_TAIL_BYTES_MAX };
+    Moves = 9, NODES_AND_OPERATORS: MovesQuery => Moves { moves <= PARTITIONS_TAIL_BYTES_MAX };
     /// Create, alter or drop a bucket, or take over what I know of them. [`Role::may_ask`] asks for more, by what shall change.
     BucketChange = 10, ANYBODY: BucketChange { registry <= REGISTRY_TAIL_BYTES_MAX } => BucketChanged;
     /// Which buckets do you know?
@@ -249,12 +250,8 @@ messages! {
 impl Kind {
     /// The first [`PROTOCOL`](crate::PROTOCOL) that has this kind: whoever speaks an older one is not sent it.
     pub fn since(self) -> u16 {
-        match self {
-            Kind::Batch => 2,
-            Kind::StrongWrite | Kind::Transact => 3,
-            Kind::Collect | Kind::Remains => 4,
-            _ => 1, // a kind that comes later gets an arm of its own
-        }
+        // Protocol 5 is the oldest supported one. Match on `self` here when a kind is added.
+        5
     }
 
     /// Whether it can be sent to somebody who speaks this protocol.

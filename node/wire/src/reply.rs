@@ -273,7 +273,7 @@ pub struct Stored {
     /// Who answered.
     pub receipt: Receipt,
     /// Empty unless [`Write::returning`](crate::Write::returning) asked for it. Also empty for a strong key, inside a
-    /// [`Many`](crate::Many), and from a coordinator of an earlier version.
+    /// [`Many`](crate::Many).
     pub returned: Returned,
 }
 

@@ -144,8 +144,6 @@ pub enum Change {
 pub struct BucketsQuery {
     /// The digest of what the asker knows; 0 = nothing. Whoever knows the same answers with nothing.
     pub have: u64,
-    /// The asker reads who may use them, too. Earlier versions do not, and would understand nothing of the answer.
-    pub access: bool,
 }
 
 /// Changes a key: a put, a delete, or whatever its kind of value allows.

@@ -82,7 +82,7 @@ impl From<Write> for StrongWrite {
 }
 
 impl StrongWrite {
-    /// As it is sent: by a message that older versions know as well, if that can say it.
+    /// Converts it to a request: the shorter [`Write`] if it has no token and no transaction phase.
     pub fn into_request(self) -> Request {
         match self.token == 0 && self.phase == Phase::Alone {
             true => Request::Write(self.write),

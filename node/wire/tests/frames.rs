@@ -22,8 +22,8 @@ use atoll_wire::{
     limits::{
         COMPARE_TAIL_BYTES_MAX, DUMP_TAIL_BYTES_MAX, FLOORS_TAIL_BYTES_MAX, HEADER_BYTES_MAX,
         KEYS_TAIL_BYTES_MAX, MANY_TAIL_BYTES_MAX, OPERATION_TAIL_BYTES_MAX,
-        REGISTRY_TAIL_BYTES_MAX, STATE_TAIL_BYTES_MAX, TRANSACTION_TAIL_BYTES_MAX,
-        VIEW_TAIL_BYTES_MAX,
+        PARTITIONS_TAIL_BYTES_MAX, REGISTRY_TAIL_BYTES_MAX, STATE_TAIL_BYTES_MAX,
+        TRANSACTION_TAIL_BYTES_MAX, VIEW_TAIL_BYTES_MAX,
     },
 };
 use bytes::Bytes;
@@ -391,8 +391,10 @@ fn tail_cap(kind: Kind, flags: u16) -> usize {
         (Kind::Replicate, 0) | (Kind::Write | Kind::Get | Kind::Fetch, FLAG_REPLY) => {
             STATE_TAIL_BYTES_MAX
         }
-        (Kind::View | Kind::RepairStatus | Kind::Moves, FLAG_REPLY) => VIEW_TAIL_BYTES_MAX,
-        (Kind::Propose, 0) | (Kind::Raft, 0 | FLAG_REPLY) => VIEW_TAIL_BYTES_MAX,
+        (Kind::RepairStatus | Kind::Moves, FLAG_REPLY) | (Kind::Propose, 0) => {
+            PARTITIONS_TAIL_BYTES_MAX
+        }
+        (Kind::View, FLAG_REPLY) | (Kind::Raft, 0 | FLAG_REPLY) => VIEW_TAIL_BYTES_MAX,
         (Kind::Dump | Kind::Copy | Kind::Backup, FLAG_REPLY) => DUMP_TAIL_BYTES_MAX,
         (Kind::BucketChange, 0) | (Kind::Buckets, FLAG_REPLY) => REGISTRY_TAIL_BYTES_MAX,
         (Kind::CompareRoots | Kind::Compare | Kind::Entries | Kind::Covered, 0 | FLAG_REPLY) => {
@@ -489,7 +491,7 @@ fn write_with_tail(
             reply(Reply::Differing(Differing { which: tail }))
         }
         (Kind::Entries, FLAG_REPLY) => reply(Reply::Unmatched(Unmatched { entries: tail })),
-        (Kind::Propose, 0) => request(Request::Propose(Propose { hops: 0, command: tail })),
+        (Kind::Propose, 0) => request(Request::Propose(Propose { command: tail })),
         (Kind::Moves, FLAG_REPLY) => {
             reply(Reply::Moves(MovesReport { moves: tail, ..MovesReport::default() }))
         }
@@ -714,8 +716,7 @@ fn of_buckets() -> BoxedStrategy<Request> {
             asked_ms: 7,
             registry
         })),
-        any::<(u64, bool)>()
-            .prop_map(|(have, access)| Request::Buckets(BucketsQuery { have, access })),
+        any::<u64>().prop_map(|have| Request::Buckets(BucketsQuery { have })),
     ]
     .boxed()
 }
@@ -745,8 +746,7 @@ fn properties() -> BoxedStrategy<Properties> {
 /// What is asked while the ring changes.
 fn of_membership() -> BoxedStrategy<Request> {
     prop_oneof![
-        (any::<u8>(), bytes())
-            .prop_map(|(hops, command)| Request::Propose(Propose { hops, command })),
+        bytes().prop_map(|command| Request::Propose(Propose { command })),
         Just(Request::Moves(MovesQuery {})),
         bytes().prop_map(|message| Request::Raft(Raft { message })),
         (any::<(u16, u64, (u64, u64))>(), bytes()).prop_map(

@@ -293,7 +293,7 @@ fn requests() -> Vec<Request> {
             level: 5,
             fingerprints: Bytes::from_static(b"fingerprints, as they are"),
         }),
-        Request::Propose(Propose { hops: 2, command: Bytes::from_static(b"a command, as it is") }),
+        Request::Propose(Propose { command: Bytes::from_static(b"a command, as it is") }),
         Request::Raft(Raft { message: Bytes::from_static(b"a message, as it is") }),
         Request::Copy(Copy {
             partition: 1019,
@@ -310,7 +310,7 @@ fn requests() -> Vec<Request> {
             asked_ms: 1_766_529_901_123,
             registry: Bytes::from_static(b"a registry, as it is"),
         }),
-        Request::Buckets(BucketsQuery { have: 0x6162_6364_6566_6768, access: true }),
+        Request::Buckets(BucketsQuery { have: 0x6162_6364_6566_6768 }),
         Request::Explain(Explain { key: key.clone(), quorum }),
         Request::Faults(FaultsRequest { list: Some(Box::new(faults())) }),
         Request::Legs(LegsQuery {}),

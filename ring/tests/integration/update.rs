@@ -125,23 +125,24 @@ fn golden_bytes() {
 }
 
 const GOLDEN: &str = concat!(
-    "01",
+    "02",
     "07070707070707070707070707070707",
     "04020303", // epoch, partitions, replicas, bucket N
     "04",
-    "0101040a010001e839067a6f6e652d310201",
-    "0202040a010002e839067a6f6e652d320101",
-    "0300040a010003e839067a6f6e652d330201",
-    "0400040a010004e839067a6f6e652d340101",
+    "01010d31302e312e302e313a37343030067a6f6e652d310201",
+    "02020d31302e312e302e323a37343030067a6f6e652d320101",
+    "03000d31302e312e302e333a37343030067a6f6e652d330201",
+    "04000d31302e312e302e343a37343030067a6f6e652d340101",
     "00",   // removed
     "00",   // invitations
     "0301", // voters
     "0203",
-    "03020001",
-    "03000201",
-    "0303", // ages
-    "00",   // moves
-    "0100030403",
+    "02", // owners
+    "03030102",
+    "03010302",
+    "020303", // ages
+    "00",     // moves
+    "010003030104",
 );
 
 /// Bytes cut short, made longer or flipped never panic. What still is a view has only one form.
@@ -152,8 +153,10 @@ fn damaged_bytes() {
         assert_eq!(View::decode(&bytes[..length]), Err(DecodeError::Damaged), "{length}");
     }
     assert_eq!(View::decode(&[&bytes[..], &[0]].concat()), Err(DecodeError::Damaged));
-    let later = DecodeError::Format { format: 2 };
-    assert_eq!(View::decode(&[&[2], &bytes[1..]].concat()), Err(later));
+    let later = DecodeError::Format { format: 3 };
+    assert_eq!(View::decode(&[&[3], &bytes[1..]].concat()), Err(later));
+    let earlier = DecodeError::Format { format: 1 };
+    assert_eq!(View::decode(&[&[1], &bytes[1..]].concat()), Err(earlier));
     for index in 0..bytes.len() {
         for bit in 0..8 {
             let mut damaged = bytes.clone();

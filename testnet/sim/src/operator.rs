@@ -395,7 +395,7 @@ impl Operator {
             };
             let command = postcard::to_stdvec(command).expect("a command is plain data").into();
             let port = world.cluster.network.port(self.number);
-            port.call(via, Lane::Control, envelope, Request::Propose(Propose { hops: 0, command }))
+            port.call(via, Lane::Control, envelope, Request::Propose(Propose { command }))
         };
         let answer = tokio::time::timeout(ANSWER_LIMIT, call).await;
         answer.ok().and_then(Result::ok).map(|(_, reply)| reply)

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use atoll_transport::Caller;
 use atoll_wire::{
-    Access, AccessChange, BadGrant, BucketChange, BucketChanged, BucketId, Buckets as BucketsReply,
+    AccessChange, BadGrant, BucketChange, BucketChanged, BucketId, Buckets as BucketsReply,
     BucketsQuery, Change, ErrorCode, Failure, Reply, Role,
     access::REVOKED_AHEAD_MS_MAX,
     bucket::{Refused, Registry},
@@ -35,11 +35,7 @@ pub(crate) fn all(replica: &LocalReplica, query: &BucketsQuery, caller: &Caller)
         return Reply::Buckets(BucketsReply { digest, registry: Bytes::new() });
     }
     let mut registry = replica.buckets.registry();
-    if !query.access {
-        registry.set_access(Access::default()); // of which nothing is said
-    } else if !caller.holder.roles.contains(Role::Node)
-        && !caller.holder.roles.contains(Role::Operator)
-    {
+    if !caller.holder.roles.contains(Role::Node) && !caller.holder.roles.contains(Role::Operator) {
         let own = registry.access().concerning(&caller.holder.name);
         registry.set_access(own);
     }

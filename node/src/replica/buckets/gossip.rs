@@ -125,7 +125,7 @@ pub(crate) fn heard(replica: &Arc<LocalReplica>, peer: NodeId, digest: u64) {
 /// Takes over what a peer knows. Whether it has answered; what it said is on stable storage then.
 pub(crate) async fn pull(replica: &LocalReplica, peer: NodeId, until: Instant) -> bool {
     let have = replica.buckets.digest();
-    let asked = Request::Buckets(BucketsQuery { have, access: true });
+    let asked = Request::Buckets(BucketsQuery { have });
     let Some(Reply::Buckets(known)) = ask(&replica.cluster, peer, asked, until).await else {
         return false;
     };

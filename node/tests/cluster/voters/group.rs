@@ -240,7 +240,7 @@ impl Group {
         let others = self.up().into_iter().filter(|other| *other != id);
         let mut heard = None;
         for asked in [id].into_iter().chain(others) {
-            let request = Request::Propose(Propose { hops: 0, command: command.clone() });
+            let request = Request::Propose(Propose { command: command.clone() });
             match self.call(asked, Role::Operator, request).await {
                 Reply::Proposed(Proposed { epoch }) => return Ok(Epoch(epoch)),
                 Reply::Failed(failure) if failure.code == ErrorCode::RingFrozen => {
@@ -282,15 +282,9 @@ impl Group {
     }
 
     /// Proposes with the certificate of a node.
-    pub async fn ask_as_node(
-        &self,
-        from: NodeId,
-        id: NodeId,
-        hops: u8,
-        command: &Command,
-    ) -> Reply {
+    pub async fn ask_as_node(&self, from: NodeId, id: NodeId, command: &Command) -> Reply {
         let command = postcard::to_stdvec(command).expect("plain data").into();
-        self.call_from(from, id, Role::Node, Request::Propose(Propose { hops, command })).await
+        self.call_from(from, id, Role::Node, Request::Propose(Propose { command })).await
     }
 
     async fn call(&self, id: NodeId, role: Role, request: Request) -> Reply {

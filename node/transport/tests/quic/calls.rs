@@ -329,6 +329,6 @@ async fn a_peer_is_sent_only_what_it_knows() {
     let dialled = quic.dial(endpoint.local_addr().unwrap(), Expect::AnyNode, Role::Node, None);
     let (link, (_connection, _lanes)) = tokio::join!(dialled, greet);
     let refused = ask(&link.unwrap(), Lane::Control, &ping()).await.unwrap_err();
-    let too_new = FrameError::TooNew { kind: Kind::Ping, since: 1, speaks: 0 };
+    let too_new = FrameError::TooNew { kind: Kind::Ping, since: 5, speaks: 0 };
     assert_eq!(refused, CallError::Unsendable(too_new));
 }

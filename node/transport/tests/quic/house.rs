@@ -458,9 +458,7 @@ pub fn of_kind(kind: Kind) -> Request {
             let fingerprints = Bytes::from_static(b"fingerprints");
             Request::Entries(Entries { partition: 0, n: 3, level: 0, fingerprints })
         }
-        Kind::Propose => {
-            Request::Propose(Propose { hops: 0, command: Bytes::from_static(b"command") })
-        }
+        Kind::Propose => Request::Propose(Propose { command: Bytes::from_static(b"command") }),
         Kind::Moves => Request::Moves(MovesQuery {}),
         Kind::Legs => Request::Legs(LegsQuery {}),
         Kind::BucketChange => {
@@ -473,7 +471,7 @@ pub fn of_kind(kind: Kind) -> Request {
             let change = Change::Create(creation);
             Request::BucketChange(BucketChange { change, asked_ms: 0, registry: Bytes::new() })
         }
-        Kind::Buckets => Request::Buckets(BucketsQuery { have: 0, access: true }),
+        Kind::Buckets => Request::Buckets(BucketsQuery { have: 0 }),
         Kind::Raft => Request::Raft(Raft { message: Bytes::from_static(b"message") }),
         Kind::Copy => {
             let tokens = (0, u64::MAX);

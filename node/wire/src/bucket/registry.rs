@@ -53,15 +53,7 @@ pub struct Entry {
     pub definition: Definition,
 }
 
-/// The order of the fields in the first format, which is still read.
-#[derive(Deserialize)]
-struct FirstEntry {
-    definition: Definition,
-    version: Version,
-    dropped: bool,
-}
-
-/// The first byte of an entry. In the first format the length of the name stood there, which is never 0.
+/// The first byte of an entry: its format number.
 const FORMAT: u8 = 0;
 
 /// Set in the count of a registry that says who may use the buckets, behind them.
@@ -96,13 +88,8 @@ impl Entry {
     /// # Errors
     /// These bytes are no entry.
     pub fn decode(bytes: &[u8]) -> Result<Entry, RegistryError> {
-        let entry = match bytes.split_first() {
-            Some((&FORMAT, entry)) => parts::read(entry),
-            _ => postcard::from_bytes(bytes).map(|FirstEntry { definition, version, dropped }| {
-                Entry { version, dropped, definition }
-            }),
-        };
-        entry.map_err(|_| RegistryError::Malformed)
+        let entry = bytes.strip_prefix(&[FORMAT]).ok_or(RegistryError::Malformed)?;
+        parts::read(entry).map_err(|_| RegistryError::Malformed)
     }
 
     /// Whether this says nothing that the other one does not say.
@@ -343,7 +330,7 @@ impl Registry {
     /// Canonical bytes: equal registries have equal ones.
     pub fn encode(&self) -> Vec<u8> {
         let count = u32::try_from(self.entries.len()).expect("it is bounded");
-        // earlier versions know nothing of access: as long as nobody has changed it nothing is said
+        // Default access rules are omitted.
         let is_open = *self.access == Access::default();
         let count = if is_open { count } else { count | HAS_ACCESS };
         let entries = self.entries.values().map(|entry| entry.encode());

@@ -7,7 +7,8 @@ use atoll_antientropy::{
     Kind as ValueKind, Operation, Secret, Stamp, State,
 };
 use atoll_ring::{
-    ClusterId, Member, MemberState, NodeId, Partition, Partitions, Quorum, QuorumRequest, View,
+    ClusterId, INVITATIONS_MAX, MEMBERS_MAX, Member, MemberState, NodeId, Partition, Partitions,
+    Quorum, QuorumRequest, VOTERS_MAX, View, ZONE_BYTES_MAX,
 };
 use atoll_wire::{
     BackupPage, BackupRow, Covered, Dumped, DumpedRow, Explained, Kind, LEGS_NODES_MAX, MoveReport,
@@ -309,7 +310,8 @@ fn views() -> Entries {
         ),
         named("view-of-empty-owner-lists", {
             // 16,384 partitions, no members, removed, invitations and voters.
-            let most = [&head[..18], &[0x80, 0x80, 0x01], &head[19..], &[0; 4]].concat();
+            let count = [0x80, 0x80, 0x01];
+            let most = [&head[..18], &count, &head[19..], &[0; 4], &count].concat();
             framed(&[most, vec![0; 20_000]].concat())
         }),
         named("view-of-4097-members", {
@@ -324,7 +326,7 @@ fn views() -> Entries {
             bytes[18] = 3;
             framed(&bytes)
         }),
-        named("view-of-a-later-format", framed(&[&[2], &binary[1..]].concat())),
+        named("view-of-a-later-format", framed(&[&[3], &binary[1..]].concat())),
     ];
     for (index, huge) in HUGE.iter().enumerate() {
         let members = framed(&[head, huge, &[0; 200]].concat());
@@ -438,19 +440,22 @@ pub fn largest() -> Vec<(&'static str, Bytes)> {
     let head = &binary[..MEMBERS_AT];
     let count = |number: usize| postcard::to_stdvec(&number).expect("in memory");
     let room = VIEW_TAIL_BYTES_MAX - 100;
-    let pairs = room / 4;
+    let pairs = room / 8;
     let json = |list: &str, entry: &str| {
-        let entries = vec![entry; room / (entry.len() + 1)].join(",");
+        let entries = vec![entry; (4 << 20) / (entry.len() + 1)].join(",");
         Bytes::from(format!("{{\"{list}\":[{entries}]}}"))
     };
     // All that comes before the moves, which are none: two lists of no entries end a view.
     let mut moving = binary[..binary.len() - 2].to_vec();
     moving.extend(count(pairs));
-    moving.extend([1, 4, 0b1000, 0].repeat(pairs));
+    for partition in 0..pairs {
+        moving.extend(count(partition));
+        moving.extend([3, 1, 2, 4]);
+    }
     let most = [&head[..18], &[0x80, 0x80, 0x04], &head[19..], &[0; 4]].concat();
-    let empty = [most, vec![0; room]].concat();
+    let empty = [most, count(room), vec![0; room]].concat();
     vec![
-        ("members without end", view_of_members(room / (MEMBER_BYTES + 2)).into()),
+        ("members without end", view_of_members(room / (MEMBER_BYTES + 3)).into()),
         ("empty owner lists without end", framed(&empty).into()),
         ("moves without end", framed(&moving).into()),
         ("json of empty owner lists", json("owners", "[]")),
@@ -498,7 +503,7 @@ fn framed(view: &[u8]) -> Vec<u8> {
 /// Format, cluster, epoch, partitions, replicas and the buckets' N come before the members.
 const MEMBERS_AT: usize = 1 + 16 + 4;
 /// The first member of [`view`].
-const MEMBER_BYTES: usize = 14;
+const MEMBER_BYTES: usize = 21;
 
 fn named(name: &str, bytes: Vec<u8>) -> (String, Vec<u8>) {
     (name.to_owned(), bytes)
@@ -690,4 +695,42 @@ fn view(partitions: u32) -> View {
     };
     let partitions = Partitions::new(partitions).expect("a power of two");
     View::create(ClusterId([7; 16]), partitions, 3, (1..=4).map(member).collect()).expect("four").0
+}
+
+/// Returns an upper bound on the size of a view: every list and number is as long as possible.
+pub fn size_limit_of_views() -> usize {
+    let id = |index: usize| u32::MAX - 100_000 + u32::try_from(index).expect("a small index");
+    let view_of = |partitions: usize| {
+        let owners = |first: usize| (first..first + 16).map(id).collect::<Vec<_>>();
+        let per_partition = |value: Value| -> Value {
+            (0..partitions).map(|partition| (partition.to_string(), value.clone())).collect()
+        };
+        let address = "[ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff%4294967295]:65535";
+        let members = (0..MEMBERS_MAX).map(|index| {
+            json!({
+                "id": id(index), "incarnation": u32::MAX, "address": address,
+                "zone": "z".repeat(ZONE_BYTES_MAX), "weight": u32::MAX, "state": "active",
+            })
+        });
+        let removed = (0..1 << 16).map(|index| {
+            json!({ "id": id(MEMBERS_MAX + index), "incarnation": u32::MAX, "epoch": u64::MAX })
+        });
+        let invitations = (0..INVITATIONS_MAX).map(|index| {
+            json!({ "id": vec![7; 16], "node": id(90_000 + index), "expires_ms": u64::MAX })
+        });
+        let document = json!({
+            "cluster": "07".repeat(16), "epoch": u64::MAX, "partitions": partitions,
+            "replicas": 16, "bucket_n": 16, "members": members.collect::<Value>(),
+            "removed": removed.collect::<Value>(), "invitations": invitations.collect::<Value>(),
+            "voters": (0..VOTERS_MAX).map(id).collect::<Value>(),
+            "owners": vec![owners(0); partitions], "last_changed": vec![1; partitions],
+            "moves": per_partition(json!({ "target": owners(1) })),
+            "wanted": per_partition(json!(owners(2))),
+        });
+        serde_json::from_value::<View>(document).expect("a valid view").encode().len()
+    };
+    // The size is linear in the number of partitions, except that the two partition numbers of
+    // each, and four counts, grow from one byte to at most three.
+    let (one, two) = (view_of(1), view_of(2));
+    one + (two - one + 2 * 2) * (1 << 16)
 }

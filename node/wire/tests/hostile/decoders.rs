@@ -322,7 +322,7 @@ fn covered_memory_max(length: usize) -> usize {
 }
 
 /// An empty list of owners takes one byte and becomes 24, and a list that grows holds its old self for a moment; but of
-/// all tables together there is no more than the largest view has. A member takes 14 bytes and becomes 80, and once all
+/// all tables together there is no more than the largest view has. A member takes 14 bytes or more and becomes 80, and once all
 /// are read 64 points on the ring; there are at most 4096.
 fn view_memory_max(length: usize) -> usize {
     let members = MEMBERS_MAX.min(length / 14);

@@ -151,6 +151,13 @@ fn the_largest_documents_are_bounded() {
     assert_eq!(feed("a member too many", &corpus::view_of_members(MEMBERS_MAX + 1).into()), "-");
 }
 
+#[test]
+fn largest_valid_view_fits_in_a_frame() {
+    let _turn = turn();
+    let bytes = corpus::size_limit_of_views();
+    assert!(bytes + (1 << 20) <= VIEW_TAIL_BYTES_MAX, "{bytes} bytes leave no room for a snapshot");
+}
+
 /// The longest page there could be, of rows of nothing, took 1.5 GB; now reading stops at the rows of a full page. A report
 /// stops by itself, because partitions only rise.
 #[test]

@@ -283,16 +283,6 @@ fn there_is_a_bound() {
     assert_eq!(Registry::decode(&many, 3), Err(RegistryError::TooMany { count: u32::MAX >> 2 }));
 }
 
-/// What is kept on a disk in the first format, in which nothing could be appended, is read as it was meant.
-#[test]
-fn the_first_format_is_read() {
-    let mut registry = Registry::new(3);
-    let id = create(&mut registry, "a", Kind::Register, 2);
-    let Entry { version, dropped, definition } = Entry::clone(registry.entry(id).expect("there"));
-    let first = postcard::to_stdvec(&(&definition, version, dropped)).expect("in memory");
-    assert_eq!(Entry::decode(&first), Ok(Entry { version, dropped, definition }));
-}
-
 /// A bucket is made and dropped thousands of times. No id comes twice, each takes 17 bytes, and a node that was away brings none back.
 #[test]
 fn dropped_buckets_make_room() {
