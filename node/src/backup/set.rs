@@ -60,9 +60,8 @@ pub struct Manifest {
     pub epoch: u64,
     /// The beginning of blake3 over `view.json`.
     pub view: String,
-    /// How many nodes follow: a file that was cut off is none. Backups of the first days do not say it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub count: Option<usize>,
+    /// The number of entries in `nodes`, which detects a truncated file.
+    pub count: usize,
     /// The nodes whose rows are in it, by number.
     pub nodes: Vec<NodeOf>,
 }
@@ -202,7 +201,7 @@ impl NewSet {
             version: env!("CARGO_PKG_VERSION").into(),
             epoch: view.epoch().0,
             view: check_of(&text),
-            count: Some(nodes.len()),
+            count: nodes.len(),
             nodes: nodes
                 .iter()
                 .map(|(node, written)| NodeOf {
@@ -245,7 +244,8 @@ impl BackupSet {
         }
         let manifest: Manifest =
             toml::from_str(&text).map_err(|error| damaged(error.to_string()))?;
-        if let Some(count) = manifest.count.filter(|count| *count != manifest.nodes.len()) {
+        let count = manifest.count;
+        if count != manifest.nodes.len() {
             return Err(damaged(format!("it names {} of {count} nodes", manifest.nodes.len())));
         }
         let backup = u128::from_str_radix(&manifest.backup, 16);
@@ -317,25 +317,25 @@ fn write(path: &Path, text: &str) -> Result<(), SetError> {
 mod tests {
     use super::*;
 
-    /// A manifest that was cut off is damaged. One from before the number of nodes stood in it is as good as ever: the next
-    /// file is looked for.
     #[test]
-    fn the_number_of_nodes_counts_where_it_is_said() {
+    fn truncated_or_old_manifest_is_refused() {
         let folder = tempfile::tempdir().unwrap();
-        let open = |count: &str| {
+        let open = |format: u32, count: &str| {
             let text = format!(
-                "format = 2\nbackup = \"{0}\"\ncluster = \"{0}\"\ntaken = \"\"\ntaken_ms = 0\nversion = \"\"\nepoch = 1\nview = \"\"\n\
+                "format = {format}\nbackup = \"{0}\"\ncluster = \"{0}\"\ntaken = \"\"\ntaken_ms = 0\nversion = \"\"\nepoch = 1\nview = \"\"\n\
                  {count}\n[[nodes]]\nnode = \"n1\"\nrows = 1\nbytes = 1\nseal = \"\"\n",
                 "07".repeat(16)
             );
             fs::write(folder.path().join(MANIFEST), text).unwrap();
             BackupSet::open(folder.path()).unwrap_err()
         };
-        assert!(
-            matches!(open("count = 2"), SetError::Damaged { path, .. } if path.ends_with(MANIFEST))
-        );
-        for count in ["count = 1", ""] {
-            assert!(matches!(open(count), SetError::Io { path, .. } if path.ends_with(VIEW)));
+        for count in ["count = 2", ""] {
+            let error = open(FORMAT, count);
+            assert!(matches!(error, SetError::Damaged { path, .. } if path.ends_with(MANIFEST)));
         }
+        assert!(matches!(open(1, "count = 1"), SetError::Format { format: 1, .. }));
+        // The manifest is accepted, and the next file is missing.
+        let error = open(FORMAT, "count = 1");
+        assert!(matches!(error, SetError::Io { path, .. } if path.ends_with(VIEW)));
     }
 }

@@ -87,7 +87,7 @@ impl Store<'_> {
         let after = self.write(&write(by)).await.map_err(Error::of_write)?;
         let reading = match after {
             Some(after) => after.reading,
-            // a coordinator of an earlier version
+            // The coordinator did not return the value.
             None => self.read(key).await.map_err(|error| Error::uncertain(error.0))?.reading,
         };
         let slot = Slot::new(layout::entry_of(&reading), super::now_ms());
