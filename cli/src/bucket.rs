@@ -40,28 +40,24 @@ Examples:
 
 A bucket that is there just as wanted is no mistake. Exits 8 if the name stands for something else.")]
     Create(CreateArgs),
-    /// All buckets
+    /// List the buckets, or show one in detail
     #[command(after_help = "\
 Examples:
   atoll bucket list
   atoll bucket list --all              those that were dropped, too
-  atoll bucket list -o json
+  atoll bucket list carts              its properties, and which nodes know it
+  atoll bucket list carts@5f0c21aa     one of several with that name
 
 Two that were created under one name by nodes that could not see each other are both there: the smaller id
 has the name, the other is reached as NAME@ID.")]
     List {
+        /// The bucket to show in detail: its name, or NAME@ID
+        #[arg(conflicts_with = "all")]
+        name: Option<String>,
+
         /// Show dropped ones too: every node remembers them for ever
         #[arg(long)]
         all: bool,
-    },
-    /// One bucket, and which nodes know it
-    #[command(after_help = "\
-Examples:
-  atoll bucket show carts
-  atoll bucket show carts@5f0c21aa     one of several with that name")]
-    Show {
-        /// The name, or NAME@ID
-        name: String,
     },
     /// Change what requests find in a bucket
     #[command(after_help = "\
@@ -219,8 +215,8 @@ pub async fn run(command: BucketCommand, cluster: Option<&str>, format: Format) 
     let client = connect(cluster).await?;
     let done = match command {
         BucketCommand::Create(args) => create(&client, args, format).await,
-        BucketCommand::List { all } => list(&client, all, format).await,
-        BucketCommand::Show { name } => show(&client, &name, format).await,
+        BucketCommand::List { name: None, all } => list(&client, all, format).await,
+        BucketCommand::List { name: Some(name), .. } => show(&client, &name, format).await,
         BucketCommand::Alter(args) => alter(&client, &args, format).await,
         BucketCommand::Drop { name, yes } => drop_it(&client, &name, yes, format).await,
     };

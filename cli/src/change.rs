@@ -168,7 +168,7 @@ pub async fn propose(client: &Arc<Client>, command: &Command) -> Result<Epoch> {
 pub async fn view_of(client: &Arc<Client>, epoch: Epoch) -> Result<Arc<View>> {
     client.view_of(epoch, VIEW_LIMIT).await.ok_or_else(|| {
         let what = format!("epoch {epoch} is committed, and no member shows it yet");
-        Failed::new(Exit::Timeout, what).hint("atoll cluster status")
+        Failed::new(Exit::Timeout, what).hint("atoll status")
     })
 }
 
@@ -182,9 +182,8 @@ pub fn not_proposed(error: &ProposeError) -> Failed {
         ProposeError::Frozen(why) => {
             let why =
                 if why.contains("frozen") { why.clone() } else { format!("ring frozen: {why}") };
-            nothing(Exit::QuorumNotMet, &why).hint(
-                "atoll cluster status tells who votes and who is missing; reads and writes go on",
-            )
+            nothing(Exit::QuorumNotMet, &why)
+                .hint("atoll status tells who votes and who is missing; reads and writes go on")
         }
         ProposeError::Removed(why) => nothing(Exit::Removed, why),
         ProposeError::Unknown(_) => Failed::new(Exit::Timeout, error.to_string())
@@ -208,16 +207,17 @@ pub fn not_asked(error: &RequestError) -> Failed {
 pub fn rejected(why: &Rejected) -> Failed {
     let failed = Failed::unchanged(why);
     match why {
-        Rejected::OtherEpoch { .. } => failed.hint("plan it again: atoll ring plan … > FILE"),
+        Rejected::OtherEpoch { .. } => {
+            failed.hint("plan it again: atoll cluster … --dry-run > FILE")
+        }
         Rejected::TooFewLeft { .. } => failed.hint(
             "atoll cluster token --out FILE, then on the new host atoll cluster join FILE; or \
              atoll cluster replace OLD --with NEW",
         ),
-        Rejected::WeightZero { node } => {
-            failed.hint(format!("atoll cluster reweight {node} 1, or atoll cluster leave {node}"))
-        }
+        Rejected::WeightZero { node } => failed
+            .hint(format!("atoll cluster alter {node} --weight 1, or atoll cluster leave {node}")),
         Rejected::NoMember { .. } | Rejected::WrongState { .. } | Rejected::StillOwns { .. } => {
-            failed.hint("atoll cluster status")
+            failed.hint("atoll status")
         }
         Rejected::Replicas { .. } => failed.hint("a number in between, or add nodes first"),
         Rejected::NothingMoves => failed.hint("atoll ring moves"),

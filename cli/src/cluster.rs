@@ -3,7 +3,7 @@
 //! The credentials lie in a folder that is made once; then it gives out and renews certificates, and talks to no node: what is
 //! made is copied to its host by whoever runs the cluster ([`atoll_pki::cluster`] says what the folder holds). The
 //! members change while the cluster runs: [`token`] and [`join`] let nodes in, the wishes in [`crate::change::change_request`] move
-//! data and let nodes go, [`status`] shows who is a member, [`recover`] is for the day on which most voters are lost. [`backup`] and [`restore`] are for the
+//! data and let nodes go, [`recover`] is for the day on which most voters are lost. [`backup`] and [`restore`] are for the
 //! day on which a disk is, or all of them.
 
 use std::{
@@ -18,19 +18,14 @@ use atoll_pki::{
     cluster::{CLIENT, OPERATOR},
     credentials::PROFILE,
 };
-use atoll_ring::{Member, MemberState, Partitions};
+use atoll_ring::{Member, MemberState, Partitions, Wish};
 use atoll_transport::{Issued, renewal::LOOK_EVERY};
 use atoll_wire::{Principal, Role};
 use clap::{Args, Subcommand, ValueEnum, ValueHint};
 use futures_util::FutureExt as _;
 
 use crate::{
-    change::{
-        self,
-        change_request::{
-            Change, Leave, Rebalance, Remove, Replace, Replicas, Reweight, Wished, Zone,
-        },
-    },
+    change::change_request::{AlterArgs, ChangeOptions},
     ending::Ending,
     exit::{Failed, Result},
     output::{self, Format, cells, object},
@@ -43,7 +38,6 @@ mod join;
 mod readdress;
 mod recover;
 pub mod restore;
-pub mod status;
 mod today;
 mod token;
 
@@ -67,17 +61,16 @@ Members, while it runs; each change shows its plan and asks:
   atoll cluster join n4.join --listen 10.0.0.4:7400 --dir /etc/atoll/n4
                                              there; says how to start the node, then joins it
   atoll cluster leave n2                     gives away all it owns, then it is gone
-  atoll cluster remove --dead n2             it does not come back
+  atoll cluster leave --dead n2              remove a node that will not come back
   atoll cluster replace n2 --with n4         n4, which has registered, takes exactly its place
-  atoll cluster status                       members, their shares, who votes, what moves
+  atoll cluster alter n2 --weight 3          change its weight, zone or address
+  atoll cluster leave n2 --dry-run           show the plan without committing it
+  atoll status                               members, their shares, voters and data movement
 
 Data:
   atoll cluster backup /backups/monday       of running nodes
   atoll cluster restore /backups/monday --config /etc/atoll/n2/node.toml
-                                             one node; a whole cluster, other machines, a testnet: restore --help
-
-`atoll status` shows how each node is, `atoll cluster status` who is a member and what moves,
-`atoll testnet status` the processes on this machine.")]
+                                             one node; a whole cluster, other machines, a testnet: restore --help")]
 pub enum ClusterCommand {
     /// Make a cluster: authority, secret, first view, a folder for each node, the first two users
     Init(InitArgs),
@@ -122,51 +115,74 @@ Whoever is no operator is shown their own grants.")]
     Token(token::TokenArgs),
     /// Make this host a node, with a file from `token`; or let a registered node have its share
     Join(join::JoinArgs),
-    /// A node gives away all it owns, then goes for good
+    /// Remove a node after moving its data to the others
     #[command(after_help = "\
-Example:
+Examples:
   atoll cluster leave n2 --wait
+  atoll cluster leave --dead n2
 
-It serves until everything has moved. Then it is removed, its process ends by itself, and its id is never used
-again. Refused if fewer nodes than replicas would be left.")]
-    Leave(Change<Leave>),
-    /// A node is gone for good: the others take over what it owned, from the copies they have
-    #[command(after_help = "\
-Example:
-  atoll cluster remove --dead n2
+The node serves requests until all its data has moved. Then it is removed, its process exits, and its ID is
+never reused. The change is refused if fewer nodes than replicas would remain.
 
-What it alone had acknowledged is lost. Refused while it answers, or any node hears it: then let it leave.
-Should it come back, it is told so and stops; it can never vote or acknowledge again.")]
-    Remove(Change<Remove>),
-    /// A node that has registered takes exactly the place of another
+With --dead, the other nodes rebuild its partitions from their own replicas, and writes that only this node
+had acknowledged are lost. This is refused while the node is reachable. If it comes back, it is told to stop.")]
+    Leave {
+        /// The node, e.g. n2
+        node: NodeId,
+        /// The node is permanently lost; do not wait for it to hand off its data
+        #[arg(long)]
+        dead: bool,
+        /// The options of the change.
+        #[command(flatten)]
+        options: ChangeOptions,
+    },
+    /// Replace a node with one that has registered
     #[command(after_help = "\
 Examples:
   atoll cluster join n6.join --listen 10.0.0.6:7400 --dir /etc/atoll/n6 --later     on the new host
   atoll cluster replace n2 --with n6
   atoll cluster replace n2 --with n6 --dead                                         n2 does not come back")]
-    Replace(Change<Replace>),
-    /// Change a node's share of the data
-    #[command(
-        after_help = "Example:\n  atoll cluster reweight n2 3       three times as much as a node of weight 1"
-    )]
-    Reweight(Change<Reweight>),
-    /// Say that a node stands in another zone
-    #[command(after_help = "Example:\n  atoll cluster zone n2 rack-b")]
-    Zone(Change<Zone>),
-    /// Say that a node, which is stopped, comes back at another address
-    Readdress(readdress::ReaddressArgs),
-    /// Change how many owners each partition has
+    Replace {
+        /// The node to remove, e.g. n2
+        old: NodeId,
+        /// The node that takes its place, registered with `atoll cluster join FILE --later`
+        #[arg(long = "with", value_name = "NEW")]
+        new: NodeId,
+        /// The old node is permanently lost; do not wait for it to hand off its data
+        #[arg(long)]
+        dead: bool,
+        /// The options of the change.
+        #[command(flatten)]
+        options: ChangeOptions,
+    },
+    /// Change the weight, zone or address of a node
     #[command(after_help = "\
-Example:
-  atoll cluster replicas 4
+Examples:
+  atoll cluster alter n2 --weight 3          three times the share of a node of weight 1
+  atoll cluster alter n2 --zone rack-b
+  atoll cluster alter n2 --address 10.0.0.9:7400
 
-Buckets keep the number of copies they were made with; owners beyond it stand by for buckets with more.")]
-    Replicas(Change<Replicas>),
-    /// Move whatever is not as the planner would have it, after a cancelled change, say
-    #[command(after_help = "Example:\n  atoll cluster rebalance")]
-    Rebalance(Change<Rebalance>),
-    /// Who is a member, how much each owns, who votes, and what moves; exits 5 if one is silent or the ring is frozen
-    Status,
+To change an address, stop the node, run this command, set `listen` in its node.toml, and start it. No data
+moves, and clients learn the new address automatically. A majority of the voters must be reachable.
+
+If all addresses change at once, edit node.toml and view.json on each host instead (only node.toml for a
+single node), and set ATOLL_SEEDS=IP:PORT for clients. The addresses of a testnet cannot be changed.")]
+    Alter(AlterArgs),
+    /// Even out the placement of data, or change the number of replicas
+    #[command(after_help = "\
+Examples:
+  atoll cluster rebalance                    e.g. after a cancelled change
+  atoll cluster rebalance --replicas 4
+
+Existing buckets keep their number of copies; additional owners are used by buckets with a higher N.")]
+    Rebalance {
+        /// The new number of owners of each partition: from the initial number to the number of nodes
+        #[arg(long, value_name = "N")]
+        replicas: Option<u8>,
+        /// The options of the change.
+        #[command(flatten)]
+        options: ChangeOptions,
+    },
     /// Write what running nodes hold into files
     Backup(backup::BackupArgs),
     /// Make nodes of a backup: one, all, or a testnet
@@ -185,7 +201,7 @@ Example:
 
 Addresses are UDP and are those by which the nodes reach each other; names are not looked up. Nodes without a
 name are n1, n2 and so on by their place. Partitions cannot be changed later; nodes come and go, and move
-(`atoll cluster token`, `join`, `leave`, `readdress`).")]
+(`atoll cluster token`, `join`, `leave`, `alter`).")]
 pub struct InitArgs {
     /// The folder to make; it must be empty or not there
     #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
@@ -359,34 +375,28 @@ pub async fn run(command: ClusterCommand, cluster: Option<&str>, format: Format)
         ClusterCommand::Revoke(args) => access::revoke(args, cluster, format).boxed_local().await,
         ClusterCommand::Token(args) => token::run(args, cluster, format).boxed_local().await,
         ClusterCommand::Join(args) => join::run(args, cluster, format).boxed_local().await,
-        ClusterCommand::Leave(args) => change(args, cluster, format).boxed_local().await,
-        ClusterCommand::Remove(args) => change(args, cluster, format).boxed_local().await,
-        ClusterCommand::Replace(args) => change(args, cluster, format).boxed_local().await,
-        ClusterCommand::Reweight(args) => change(args, cluster, format).boxed_local().await,
-        ClusterCommand::Zone(args) => change(args, cluster, format).boxed_local().await,
-        ClusterCommand::Readdress(args) => {
-            readdress::run(args, cluster, format).boxed_local().await
+        ClusterCommand::Leave { node, dead, options } => {
+            let wish = if dead { Wish::RemoveDead { node } } else { Wish::Leave { node } };
+            options.apply(wish, cluster, format).boxed_local().await
         }
-        ClusterCommand::Replicas(args) => change(args, cluster, format).boxed_local().await,
-        ClusterCommand::Rebalance(args) => change(args, cluster, format).boxed_local().await,
-        ClusterCommand::Status => status::run(cluster, format).boxed_local().await,
+        ClusterCommand::Replace { old, new, dead, options } => {
+            options.apply(Wish::Replace { old, new, dead }, cluster, format).boxed_local().await
+        }
+        ClusterCommand::Alter(AlterArgs { node, address: Some(address), options, .. }) => {
+            readdress::run(node, address, options.commit.yes, cluster, format).boxed_local().await
+        }
+        ClusterCommand::Alter(args) => {
+            args.options.apply(args.wish()?, cluster, format).boxed_local().await
+        }
+        ClusterCommand::Rebalance { replicas, options } => {
+            let wish = replicas.map_or(Wish::Rebalance, |replicas| Wish::Replicas { replicas });
+            options.apply(wish, cluster, format).boxed_local().await
+        }
         ClusterCommand::Backup(args) => backup::run(args, cluster, format).boxed_local().await,
         ClusterCommand::Restore(args) => restore::run(args, format).boxed_local().await,
         ClusterCommand::Credentials(args) => credentials::run(args, format),
         ClusterCommand::Recover(args) => recover::run(&args, cluster, format).boxed_local().await,
     }
-}
-
-async fn change<W: Wished + Args>(
-    args: Change<W>,
-    cluster: Option<&str>,
-    format: Format,
-) -> Result<()> {
-    let wish = args.what.wish()?;
-    let client = change::connect(cluster).await?;
-    let done = change::make(&client, wish, args.commit, format).await;
-    client.close().await;
-    done
 }
 
 fn init(args: InitArgs, format: Format) -> Result<()> {

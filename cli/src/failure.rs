@@ -223,7 +223,7 @@ fn advice_on(failure: &Failure, asked: Asked) -> (Exit, String) {
         E::FaultsNotAllowed => (Exit::Refused, "start the node with --allow-faults"),
         E::TooManySiblings => (
             Exit::Conflict,
-            "put without --blind: it replaces all siblings with your value; or atoll resolve KEY",
+            "put without --blind: it replaces all siblings with your value; or atoll siblings KEY --keep N",
         ),
         E::BucketExists => {
             (Exit::Conflict, "another name; atoll bucket list shows those that are taken")
@@ -240,7 +240,7 @@ fn advice_on(failure: &Failure, asked: Asked) -> (Exit, String) {
         }
         E::RingFrozen => (
             Exit::QuorumNotMet,
-            "bring voters back: atoll cluster status names them; until then data is read and written as ever",
+            "bring voters back: atoll status names them; until then data is read and written as ever",
         ),
         E::DeadlinePassed => (Exit::Timeout, &*longer),
         E::NotPermitted if failure.detail.contains("atoll cluster") => (Exit::Other, ""),
@@ -252,7 +252,7 @@ fn advice_on(failure: &Failure, asked: Asked) -> (Exit, String) {
         E::OtherCluster => {
             (Exit::Other, "--cluster names another one; atoll testnet ls shows those here")
         }
-        E::Removed => (Exit::Other, "another node: atoll cluster status shows the members"),
+        E::Removed => (Exit::Other, "another node: atoll status shows the members"),
         E::Overloaded => (Exit::Other, &*later),
         E::StaleView => (Exit::Other, "the same again; atoll ring moves shows what changes"),
         E::HintsFull => (Exit::Other, &*more_hints),

@@ -111,10 +111,8 @@ pub enum Command {
     Keys(keys::Args),
     /// What would happen to a request about a key, and why; nothing is sent to the data
     Explain(explain::Args),
-    /// Show values that were written without knowledge of each other
+    /// Show or resolve values that were written concurrently
     Siblings(siblings::SiblingsArgs),
-    /// Put one value in the place of all siblings
-    Resolve(siblings::ResolveArgs),
     /// Counters: each increment counts once
     #[command(subcommand)]
     Counter(kinds::CounterCommand),
@@ -142,12 +140,13 @@ pub enum Command {
     /// Buckets: places for data of one kind, with choices of their own
     #[command(subcommand)]
     Bucket(bucket::BucketCommand),
-    /// How the nodes of the cluster are, each asked itself; exits 5 if something is wrong
+    /// Show the nodes, the membership and the data movement; exits 5 if something is wrong
     #[command(after_help = "\
-`atoll status` shows how each node is, `atoll cluster status` who is a member and what moves,
-`atoll testnet status` the processes on this machine.
+`atoll testnet status` shows the processes of a testnet. The Raft leader, and whether the ring is frozen, are
+shown only to operators.
 
-Exits 5 if a node does not answer or does not hear another. A certificate that expires within 30 days is
+Exits 5 if a node is unreachable, starting, recovering or read-only, if it cannot reach another node, or if
+the ring is frozen. A certificate that expires within 30 days is
 remarked on, the node's and the caller's own, and changes no exit code: nothing is wrong yet. Renew it with
 `atoll cluster renew`; a testnet gets new ones with `atoll testnet down` and `up`.")]
     Status,
@@ -212,7 +211,6 @@ async fn run(cli: Cli<Command>) -> Result<()> {
         Command::Log(command) => log::run(command, cluster, output).boxed_local().await,
         Command::Explain(args) => explain::run(args, cluster, output).boxed_local().await,
         Command::Siblings(args) => siblings::siblings(args, cluster, output).boxed_local().await,
-        Command::Resolve(args) => siblings::resolve(args, cluster, output).boxed_local().await,
         Command::Counter(command) => kinds::counter(command, cluster, output).boxed_local().await,
         Command::Set(command) => kinds::set(command, cluster, output).boxed_local().await,
         Command::Flag(command) => kinds::flag(command, cluster, output).boxed_local().await,

@@ -1,4 +1,4 @@
-//! What is left of deleted data: `atoll debug remains KEY`, and the lines about it in `bucket show` and `repair status`.
+//! What is left of deleted data: `atoll debug remains KEY`, and the lines about it in `bucket list NAME` and `repair status`.
 
 use std::time::Duration;
 

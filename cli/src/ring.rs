@@ -20,7 +20,7 @@ use crate::{
 
 mod history;
 mod moves;
-mod plan;
+pub mod plan;
 
 /// Who owns what, what moves, and plans for changing it.
 #[derive(Subcommand)]
@@ -40,9 +40,7 @@ Examples:
         #[arg(long, value_name = "NAME", default_value = "default")]
         bucket: String,
     },
-    /// What a change would move; nothing is changed
-    Plan(plan::PlanArgs),
-    /// Commit a plan that was written before; refused if the ring has changed since
+    /// Commit a plan saved with `atoll cluster ... --dry-run`; refused if the ring has changed since
     Commit(plan::CommitArgs),
     /// What moves now, and who holds it up
     Moves(moves::MovesArgs),
@@ -57,7 +55,6 @@ pub async fn run(command: RingCommand, cluster: Option<&str>, format: Format) ->
     match command {
         RingCommand::Show => show(&*view_now(cluster).await?, format),
         RingCommand::Lookup { key, bucket } => lookup(cluster, key, &bucket, format).await?,
-        RingCommand::Plan(args) => plan::run(&args, cluster, format).await?,
         RingCommand::Commit(args) => plan::commit(args, cluster, format).await?,
         RingCommand::Moves(args) => moves::run(&args, cluster, format).await?,
         RingCommand::Cancel(args) => moves::cancel(args, cluster, format).await?,

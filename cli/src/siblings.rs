@@ -1,5 +1,4 @@
-//! `atoll siblings` and `atoll resolve`: values that were written without knowledge of each other, and one that takes their
-//! place.
+//! `atoll siblings`: shows the concurrent values of a key, or resolves them into one.
 
 use atoll_client::{Operation, ReadReply, Reading, Sibling};
 use clap::Args as ClapArgs;
@@ -14,40 +13,27 @@ use crate::{
     session_client::SessionClient,
 };
 
-/// Show the siblings of a key: each with its dot, the node that wrote it, and when by that node's clock.
+/// The arguments of `atoll siblings`.
 #[derive(ClapArgs)]
 #[command(after_help = "\
 Examples:
-  atoll siblings cart:7
-  atoll resolve cart:7 --keep 2               keeps the second of them
-  atoll resolve cart:7 --value 'both'         puts something else in their place")]
+  atoll siblings cart:7                      list them, with their dots, writers and times
+  atoll siblings cart:7 --keep 2             keep only the second one
+  atoll siblings cart:7 --replace 'both'     replace them all with a new value
+
+--keep and --replace read the key and supersede exactly the siblings that were read. A sibling that is
+written concurrently is preserved.")]
 pub struct SiblingsArgs {
     /// The key
     key: Name,
-    #[command(flatten)]
-    choices: Choices,
-}
 
-/// Put one value in the place of all siblings.
-///
-/// Reads the key first and replaces exactly what it saw; a sibling that is written meanwhile stays.
-#[derive(ClapArgs)]
-#[command(after_help = "\
-Examples:
-  atoll siblings cart:7                       numbers them from 1
-  atoll resolve cart:7 --keep 2
-  atoll resolve cart:7 --value 'apples and pears'")]
-pub struct ResolveArgs {
-    /// The key
-    key: Name,
-
-    /// Which of them stays: its number in `atoll siblings`, from 1, or its dot
-    #[arg(long, value_name = "NUMBER|DOT", required_unless_present = "value")]
+    /// Resolve the siblings by keeping one: its number in the list, from 1, or its dot
+    #[arg(long, value_name = "NUMBER|DOT")]
     keep: Option<String>,
 
-    /// What takes their place
-    #[arg(long, conflicts_with = "keep")]
-    value: Option<String>,
+    /// Resolve the siblings by replacing them with this value
+    #[arg(long, value_name = "VALUE", conflicts_with = "keep")]
+    replace: Option<String>,
 
     #[command(flatten)]
     choices: Choices,
@@ -55,6 +41,9 @@ pub struct ResolveArgs {
 
 /// Runs `atoll siblings`.
 pub async fn siblings(args: SiblingsArgs, cluster: Option<&str>, format: Format) -> Result<()> {
+    if args.keep.is_some() || args.replace.is_some() {
+        return resolve(args, cluster, format).await;
+    }
     let caller = SessionClient::connect(&args.choices, cluster).await?;
     let read = caller.read(&args.key).await;
     caller.close().await;
@@ -68,13 +57,13 @@ pub async fn siblings(args: SiblingsArgs, cluster: Option<&str>, format: Format)
     reading::show("atoll.siblings/v1", &args.key, &read, &caller.telling(format))
 }
 
-/// Runs `atoll resolve`.
-pub async fn resolve(args: ResolveArgs, cluster: Option<&str>, format: Format) -> Result<()> {
+/// Replaces the siblings with the value given by `--keep` or `--replace`.
+async fn resolve(args: SiblingsArgs, cluster: Option<&str>, format: Format) -> Result<()> {
     let caller = SessionClient::connect(&args.choices, cluster).await?;
     let resolved = async {
         let read = caller.read(&args.key).await?;
         let siblings = of(&read)?;
-        let (value, expires_ms) = match (&args.value, &args.keep) {
+        let (value, expires_ms) = match (&args.replace, &args.keep) {
             (Some(value), _) => (value.clone().into(), None),
             (None, keep) => {
                 let kept = chosen(siblings, keep.as_deref().unwrap_or_default(), &args.key)?;

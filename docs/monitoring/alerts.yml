@@ -8,7 +8,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.node }} does not answer"
-          remedy: "Start it again. If its disk is gone: atoll cluster remove --dead"
+          remedy: "Start it again. If its disk is gone: atoll cluster leave --dead"
       - alert: AtollNoMajority
         expr: max without (node) (atoll_partitions_without_majority) > 0
         for: 1m

@@ -15,7 +15,7 @@ tests:
           - exp_labels: {node: n3, severity: page}
             exp_annotations:
               summary: "n3 does not answer"
-              remedy: "Start it again. If its disk is gone: atoll cluster remove --dead"
+              remedy: "Start it again. If its disk is gone: atoll cluster leave --dead"
   - interval: 1m
     input_series:
       - series: 'atoll_partitions_without_majority{node="n3"}'

@@ -154,7 +154,7 @@ fn absent(cluster: &Cluster) -> Option<String> {
     let (dead, down): (Vec<NodeId>, Vec<NodeId>) = down.partition(is_dead);
     let (nodes, advice) = match down.is_empty() {
         true => (dead, "must be out of the ring first (atoll ring moves)"),
-        false => (down, "must be started, or removed (atoll cluster remove --dead)"),
+        false => (down, "must be started, or removed (atoll cluster leave --dead)"),
     };
     let names: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
     (!names.is_empty()).then(|| format!("{} {advice}", names.join(" and ")))

@@ -395,7 +395,7 @@ async fn check_view(
     }
     Err(wrong(format!(
         "the view has {node} at {old}, and the configuration listens on {listen}. The others look for it at the first address: \
-         correct `listen`, or, if the node was moved, tell the others: atoll cluster readdress {node} {listen}. If this is a copy \
+         correct `listen`, or, if the node was moved, tell the others: atoll cluster alter {node} --address {listen}. If this is a copy \
          of a node that runs there: a node has one directory and one address; a further one needs a number, a certificate and an \
          empty directory of its own{rest}"
     )))

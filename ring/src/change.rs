@@ -483,7 +483,7 @@ impl View {
                 Some("wait until its partitions have moved (`atoll ring moves`)".to_owned())
             }
             (MemberState::Dead, false) => {
-                Some(format!("a dead node is removed (`atoll cluster remove --dead {node}`)"))
+                Some(format!("a dead node is removed (`atoll cluster leave --dead {node}`)"))
             }
         };
         if let Some(needed) = needed {

@@ -15,7 +15,7 @@ pub enum Rejected {
     /// Somebody was faster.
     #[error(
         "made for epoch {made_for}, and the ring is at {now}: somebody changed it meanwhile; make \
-         the plan again (`atoll ring plan`)"
+         the plan again (`--dry-run`)"
     )]
     OtherEpoch {
         /// What it was made for.
@@ -33,7 +33,7 @@ pub enum Rejected {
         moves: usize,
     },
     /// No such member.
-    #[error("{node} is no member; see `atoll cluster status`")]
+    #[error("{node} is no member; see `atoll status`")]
     NoMember {
         /// Who.
         node: NodeId,

@@ -4,7 +4,7 @@
 //! [`add`] ends with a node that is registered, runs, and owns nothing yet; [`retire`] begins when the ring has let the
 //! node go.
 //!
-//! The ring also changes without us: `atoll cluster leave` and `atoll cluster remove` know nothing of a testnet. `take_over`
+//! The ring also changes without us: `atoll cluster leave` knows nothing of a testnet. `take_over`
 //! hears of it from the nodes.
 
 use std::{

@@ -1,205 +1,75 @@
-//! What can be wished of the ring, as it is typed. `atoll cluster` commits it, `atoll ring plan` only shows it.
+//! The arguments of the `atoll cluster` commands that change the ring.
+
+use std::net::SocketAddr;
 
 use atoll_client::NodeId;
 use atoll_ring::{Rejected, Wish};
-use clap::{Args, Subcommand};
+use clap::Args;
 
 use super::{Commit, rejected};
-use crate::exit::{Failed, Result};
+use crate::{
+    exit::{Failed, Result},
+    output::Format,
+};
 
-/// A wish that `atoll ring plan` shows.
-#[derive(Subcommand)]
-pub enum WishArg {
-    /// A registered node gets its share
-    Join(Join),
-    /// A node gives away all it owns, then goes
-    Leave(Leave),
-    /// A node that does not come back
-    Remove(Remove),
-    /// A registered node takes the seats of another
-    Replace(Replace),
-    /// A node's share of the data
-    Reweight(Reweight),
-    /// A node stands elsewhere
-    Zone(Zone),
-    /// How many owners each partition has
-    Replicas(Replicas),
-    /// Whatever is not as the planner would have it
-    Rebalance(Rebalance),
-}
+/// Options that decide whether and how a change is committed.
+#[derive(Args, Clone, Copy)]
+pub struct ChangeOptions {
+    /// Show the plan without committing it; redirect the output to save it for `atoll ring commit`
+    #[arg(long, conflicts_with_all = ["yes", "wait"])]
+    pub dry_run: bool,
 
-impl WishArg {
-    /// As the ring takes it.
-    pub fn wish(&self) -> Result<Wish> {
-        match self {
-            WishArg::Join(arg) => arg.wish(),
-            WishArg::Leave(arg) => arg.wish(),
-            WishArg::Remove(arg) => arg.wish(),
-            WishArg::Replace(arg) => arg.wish(),
-            WishArg::Reweight(arg) => arg.wish(),
-            WishArg::Zone(arg) => arg.wish(),
-            WishArg::Replicas(arg) => arg.wish(),
-            WishArg::Rebalance(arg) => arg.wish(),
-        }
-    }
-}
-
-/// A wish, and how it is committed.
-#[derive(Args)]
-pub struct Change<W: Args> {
-    /// What is wished.
-    #[command(flatten)]
-    pub what: W,
-
-    /// How it is committed.
+    /// The options of the commit.
     #[command(flatten)]
     pub commit: Commit,
 }
 
-/// What can be typed and means a wish.
-pub trait Wished {
-    /// As the ring takes it.
-    fn wish(&self) -> Result<Wish>;
-}
-
-/// A registered node gets its share.
-#[derive(Args)]
-pub struct Join {
-    /// Which, such as n4
-    #[arg(value_name = "NODE")]
-    node: NodeId,
-}
-
-/// A node gives away all it owns, then goes.
-#[derive(Args)]
-pub struct Leave {
-    /// Which, such as n2
-    #[arg(value_name = "NODE")]
-    node: NodeId,
-}
-
-/// A node that does not come back.
-#[derive(Args)]
-pub struct Remove {
-    /// Which, such as n2
-    #[arg(value_name = "NODE")]
-    node: NodeId,
-
-    /// It is gone for good, with all that it alone held
-    #[arg(long)]
-    dead: bool,
-}
-
-/// A registered node takes the seats of another.
-#[derive(Args)]
-pub struct Replace {
-    /// Who goes, such as n2
-    #[arg(value_name = "OLD")]
-    old: NodeId,
-
-    /// Who takes its place; it has registered with `atoll cluster join FILE --later`
-    #[arg(long = "with", value_name = "NEW")]
-    new: NodeId,
-
-    /// The old one is gone for good, with all that it alone held
-    #[arg(long)]
-    dead: bool,
-}
-
-/// A node's share of the data.
-#[derive(Args)]
-pub struct Reweight {
-    /// Which, such as n2
-    #[arg(value_name = "NODE")]
-    node: NodeId,
-
-    /// Its share relative to the others, at least 1
-    #[arg(value_name = "WEIGHT")]
-    weight: u32,
-}
-
-/// A node stands elsewhere.
-#[derive(Args)]
-pub struct Zone {
-    /// Which, such as n2
-    #[arg(value_name = "NODE")]
-    node: NodeId,
-
-    /// What fails together with it
-    #[arg(value_name = "ZONE")]
-    zone: String,
-}
-
-/// How many owners each partition has.
-#[derive(Args)]
-pub struct Replicas {
-    /// Not fewer than the cluster was made with, not more than nodes
-    #[arg(value_name = "N")]
-    replicas: u8,
-}
-
-/// Whatever is not as the planner would have it: after a cancelled change, say.
-#[derive(Args)]
-pub struct Rebalance {}
-
-impl Wished for Join {
-    fn wish(&self) -> Result<Wish> {
-        Ok(Wish::Join { node: self.node })
+impl ChangeOptions {
+    /// Plans a change, and commits it unless this is a dry run.
+    pub async fn apply(self, wish: Wish, cluster: Option<&str>, format: Format) -> Result<()> {
+        if self.dry_run {
+            return crate::ring::plan::dry_run(&wish, cluster, format).await;
+        }
+        let client = super::connect(cluster).await?;
+        let done = super::make(&client, wish, self.commit, format).await;
+        client.close().await;
+        done
     }
 }
 
-impl Wished for Leave {
-    fn wish(&self) -> Result<Wish> {
-        Ok(Wish::Leave { node: self.node })
-    }
+/// The arguments of `cluster alter`.
+#[derive(Args)]
+#[command(group = clap::ArgGroup::new("property").required(true))]
+pub struct AlterArgs {
+    /// The node, e.g. n2
+    pub node: NodeId,
+
+    /// Its share of the data relative to the other nodes; at least 1
+    #[arg(long, group = "property")]
+    weight: Option<u32>,
+
+    /// Its failure domain
+    #[arg(long, group = "property")]
+    zone: Option<String>,
+
+    /// The address at which the other nodes reach it; the node must be stopped
+    #[arg(long, value_name = "IP:PORT", group = "property", conflicts_with_all = ["dry_run", "wait"])]
+    pub address: Option<SocketAddr>,
+
+    /// The options of the change.
+    #[command(flatten)]
+    pub options: ChangeOptions,
 }
 
-impl Wished for Remove {
-    fn wish(&self) -> Result<Wish> {
+impl AlterArgs {
+    /// Returns the change of weight or zone.
+    pub fn wish(&self) -> Result<Wish> {
         let node = self.node;
-        if self.dead {
-            return Ok(Wish::RemoveDead { node });
+        match self.weight {
+            Some(0) => Err(rejected(&Rejected::WeightZero { node })),
+            Some(weight) => Ok(Wish::Reweight { node, weight }),
+            None => Ok(Wish::Rezone { node, zone: zone(self.zone.as_deref().unwrap_or(""))? }),
         }
-        let what = "only a node that is gone for good is removed; nothing was changed";
-        Err(Failed::refused(what).hint(format!(
-            "atoll cluster leave {node}; or, if it does not come back, atoll cluster remove --dead {node}"
-        )))
-    }
-}
-
-impl Wished for Replace {
-    fn wish(&self) -> Result<Wish> {
-        let &Replace { old, new, dead } = self;
-        Ok(Wish::Replace { old, new, dead })
-    }
-}
-
-impl Wished for Reweight {
-    fn wish(&self) -> Result<Wish> {
-        let &Reweight { node, weight } = self;
-        if weight == 0 {
-            return Err(rejected(&Rejected::WeightZero { node }));
-        }
-        Ok(Wish::Reweight { node, weight })
-    }
-}
-
-impl Wished for Zone {
-    fn wish(&self) -> Result<Wish> {
-        let (node, zone) = (self.node, zone(&self.zone)?);
-        Ok(Wish::Rezone { node, zone })
-    }
-}
-
-impl Wished for Replicas {
-    fn wish(&self) -> Result<Wish> {
-        Ok(Wish::Replicas { replicas: self.replicas })
-    }
-}
-
-impl Wished for Rebalance {
-    fn wish(&self) -> Result<Wish> {
-        Ok(Wish::Rebalance)
     }
 }
 

@@ -146,7 +146,7 @@ fn remarks(view: &View, plan: &Plan, statuses: &[(NodeId, Option<NodeStatus>)]) 
         if !is_heard(*node, statuses) && takes_part && !is_dead && declared_dead != Some(*node) {
             warn(format!(
                 "{node} does not answer: what it gives or takes waits until it is back, or until \
-                 atoll cluster remove --dead {node}"
+                 atoll cluster leave --dead {node}"
             ));
         }
     }

@@ -53,7 +53,7 @@ Examples:
   atoll cluster revoke 019b4c8e5d2f7a90c1d2e3f405162738     one certificate: atoll cluster users prod
 
 It needs no quorum. Who cannot be reached now hears of it from the others, and takes the certificate until then.
-A node's rights end when it is removed: atoll cluster remove --dead n3")]
+A node's rights end when it is removed: atoll cluster leave --dead n3")]
 pub struct RevokeArgs {
     /// A user, or the serial number of a certificate
     #[arg(value_name = "NAME|SERIAL")]

@@ -21,8 +21,10 @@ use tokio::time::{Instant, sleep};
 use super::absolute;
 use crate::{
     change::{
-        self, ANSWER_LIMIT, Commit, change_request::zone, not_proposed, rejected, statuses,
-        view_of, watch::Line,
+        self, ANSWER_LIMIT,
+        change_request::{ChangeOptions, zone},
+        not_proposed, rejected, statuses, view_of,
+        watch::Line,
     },
     exit::{Exit, Failed, Result},
     output::{self, Format, object},
@@ -46,7 +48,7 @@ pub struct JoinArgs {
     what: String,
 
     /// With a file: where the node will listen, as the others reach it
-    #[arg(long, value_name = "IP:PORT")]
+    #[arg(long, value_name = "IP:PORT", conflicts_with = "dry_run")]
     listen: Option<SocketAddr>,
 
     /// With a file: what fails together with the node [default: z1]
@@ -66,7 +68,7 @@ pub struct JoinArgs {
     later: bool,
 
     #[command(flatten)]
-    commit: Commit,
+    options: ChangeOptions,
 }
 
 /// How long the node may take to be started and heard.
@@ -89,12 +91,7 @@ pub async fn run(args: JoinArgs, cluster: Option<&str>, format: Format) -> Resul
             Err(Failed::refused(what)
                 .hint("a node that has registered joins without --listen and --dir"))
         }
-        (Some(node), None, None) => {
-            let client = change::connect(cluster).await?;
-            let done = change::make(&client, Wish::Join { node }, args.commit, format).await;
-            client.close().await;
-            done
-        }
+        (Some(node), None, None) => args.options.apply(Wish::Join { node }, cluster, format).await,
         (None, Some(listen), Some(dir)) => {
             let file = JoinFile::load(path).map_err(|error| bad_file(&error))?;
             file.check_time(SystemTime::now()).map_err(|error| bad_file(&error))?;
@@ -139,7 +136,7 @@ async fn from_file(
         Failed::new(Exit::Other, what).hint(format!("atoll cluster leave {node}, and begin anew"))
     })?;
     let start = format!("atoll node run --config {} --first-start", absolute(&config).display());
-    let asks_later = args.later || (!args.commit.yes && !std::io::stdin().is_terminal());
+    let asks_later = args.later || (!args.options.commit.yes && !std::io::stdin().is_terminal());
     if asks_later && format != Format::Table {
         let (epoch, config) = (view.epoch(), absolute(&config));
         let document = object! {
@@ -163,7 +160,7 @@ async fn from_file(
     }
     if !asks_later {
         until_heard(&client, node).await?;
-        change::make(&client, Wish::Join { node }, args.commit, format).await?;
+        change::make(&client, Wish::Join { node }, args.options.commit, format).await?;
     }
     client.close().await;
     Ok(())

@@ -1,4 +1,4 @@
-//! `atoll cluster readdress`: a machine comes back elsewhere, and the others must look for its node there.
+//! `atoll cluster alter --address`: a machine comes back elsewhere, and the others must look for its node there.
 //!
 //! In this order: the node is stopped, the ring learns the new address, the node is started with it. So no node is ever looked
 //! for where another process could answer for it, and a copy of a directory cannot take the place of the original.
@@ -7,7 +7,6 @@ use std::net::SocketAddr;
 
 use atoll_client::NodeId;
 use atoll_ring::Command;
-use clap::Args;
 
 use crate::{
     change::{self, confirm, is_heard, propose, statuses, view_of},
@@ -15,37 +14,14 @@ use crate::{
     output::{self, Format, object},
 };
 
-/// Who is where.
-#[derive(Args)]
-#[command(after_help = "\
-Example:
-  (stop n2)
-  atoll cluster readdress n2 10.0.0.9:7400
-  (write listen = \"10.0.0.9:7400\" into its node.toml, and start it)
-
-Nothing moves, and its data stays good. Clients learn the new address by themselves. Refused while n2 runs. Most voters
-must be there to agree.
-
-If all machines have new addresses at once, nobody can be told: write the new addresses into node.toml and view.json on
-each, then start them. A cluster of one node needs node.toml alone. Clients find them with ATOLL_SEEDS=IP:PORT.
-The nodes of a testnet never move.")]
-pub struct ReaddressArgs {
-    /// Which, such as n2
-    #[arg(value_name = "NODE")]
+/// Records the new address of a stopped node. `yes` skips the confirmation.
+pub async fn run(
     node: NodeId,
-
-    /// Where the others will reach it
-    #[arg(value_name = "IP:PORT")]
     address: SocketAddr,
-
-    /// Commit without asking
-    #[arg(short, long)]
     yes: bool,
-}
-
-/// Runs the command.
-pub async fn run(args: ReaddressArgs, cluster: Option<&str>, format: Format) -> Result<()> {
-    let ReaddressArgs { node, address, yes } = args;
+    cluster: Option<&str>,
+    format: Format,
+) -> Result<()> {
     if address.port() == 0 || address.ip().is_unspecified() || address.ip().is_multicast() {
         return Err(Failed::unchanged(format!("{node} cannot be reached at {address}"))
             .hint("the address that the other hosts use"));

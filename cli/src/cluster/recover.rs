@@ -29,7 +29,7 @@ use crate::{
 #[derive(Args)]
 #[command(after_help = "\
 Example, on the host of n3:
-  atoll cluster status                         which node has the highest epoch?
+  atoll status                                 which node has the highest epoch?
   (stop n3)
   atoll cluster recover --from n3 --config /etc/atoll/n3/node.toml
   (start n3)
@@ -79,7 +79,7 @@ pub async fn run(args: &RecoverArgs, cluster: Option<&str>, format: Format) -> R
             let what =
                 format!("{from} is only at epoch {epoch}, and others are at {}", view.epoch());
             return Err(Failed::unchanged(what)
-                .hint("--from the node with the highest epoch: atoll cluster status"));
+                .hint("--from the node with the highest epoch: atoll status"));
         }
     }
     let others = recovery.view().voters().iter().filter(|voter| **voter != from);
@@ -104,7 +104,7 @@ pub async fn run(args: &RecoverArgs, cluster: Option<&str>, format: Format) -> R
     };
     let said = format!(
         "\x1b[1mrecovered\x1b[0m from {from}, epoch {epoch}. Start it, then declare dead whoever is lost:\n  \
-         atoll cluster remove --dead NODE"
+         atoll cluster leave --dead NODE"
     );
     output::answer(format, &document, epoch, said);
     Ok(())
@@ -126,8 +126,10 @@ async fn object(client: &Arc<Client>, from: NodeId) -> Result<()> {
             Ok(())
         }
         None if answered.is_empty() => Ok(()),
-        None => Err(Failed::unchanged("the ring is not frozen: most voters are there")
-            .hint("atoll cluster status")),
+        None => {
+            Err(Failed::unchanged("the ring is not frozen: most voters are there")
+                .hint("atoll status"))
+        }
     }
 }
 

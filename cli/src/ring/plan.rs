@@ -1,21 +1,19 @@
-//! `atoll ring plan` and `atoll ring commit`: a change in two steps, with a file in between that people can read, keep and
-//! pass on.
+//! `atoll cluster ... --dry-run` and `atoll ring commit`: a change in two steps, with a plan file
+//! that can be reviewed in between.
 
 use std::{
     io::IsTerminal as _,
     path::{Path, PathBuf},
 };
 
-use atoll_ring::{ClusterId, Plan, Rejected};
+use atoll_ring::{ClusterId, Plan, Rejected, Wish};
 use atoll_transport::small_file::{self, VIEW_BYTES_MAX};
 use clap::{Args, ValueHint};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     change::{
-        self, Commit, Stale,
-        change_request::WishArg,
-        check_dead,
+        self, Commit, Stale, check_dead,
         plan::{self as shown, Cost},
         rejected, statuses,
     },
@@ -23,28 +21,16 @@ use crate::{
     output::{self, Format},
 };
 
-/// What would be changed.
-#[derive(Args)]
-#[command(after_help = "\
-Examples:
-  atoll ring plan leave n2
-  atoll ring plan join n4 > join.plan         the plan in the file, what it means on the terminal
-  atoll ring commit join.plan
-
-Where the standard output is no terminal, or with -o json, the plan itself is written there. It fits the ring as it
-is now: whatever is committed in between makes it void.")]
-pub struct PlanArgs {
-    #[command(subcommand)]
-    wish: WishArg,
-}
-
 /// Which plan.
 #[derive(Args)]
 #[command(after_help = "\
 Example:
-  atoll ring commit join.plan --yes --wait")]
+  atoll cluster join n4 --dry-run > join.plan
+  atoll ring commit join.plan --yes --wait
+
+A plan is valid for one epoch: any change that is committed in between invalidates it.")]
 pub struct CommitArgs {
-    /// The file that `atoll ring plan` wrote
+    /// The output of `atoll cluster ... --dry-run`
     #[arg(value_name = "FILE", value_hint = ValueHint::FilePath)]
     file: PathBuf,
 
@@ -64,15 +50,14 @@ struct Document<S> {
 
 const SCHEMA: &str = "atoll.ring-plan/v1";
 
-/// Shows a plan.
-pub async fn run(args: &PlanArgs, cluster: Option<&str>, format: Format) -> Result<()> {
-    let wish = args.wish.wish()?;
+/// Shows the plan for a change. Writes it as JSON if the standard output is not a terminal.
+pub async fn dry_run(wish: &Wish, cluster: Option<&str>, format: Format) -> Result<()> {
     let client = change::connect(cluster).await?;
     let view = client.view();
-    let plan = Plan::of(&view, &wish).map_err(|why| rejected(&why))?;
+    let plan = Plan::of(&view, wish).map_err(|why| rejected(&why))?;
     let statuses = statuses(&client, &view).await;
     client.close().await;
-    check_dead(&wish, &statuses)?;
+    check_dead(wish, &statuses)?;
     let cost = Cost::of(&view, &plan, &statuses);
     if format == Format::Table && std::io::stdout().is_terminal() {
         shown::print(&view, &plan, &cost, &statuses);
@@ -126,7 +111,7 @@ fn check(
 fn read(path: &Path) -> Result<Document<serde::de::IgnoredAny>> {
     let refused = |why: String| {
         Failed::refused(format!("{}: {why}", path.display()))
-            .hint("atoll ring plan … > FILE makes one")
+            .hint("atoll cluster … --dry-run > FILE makes one")
     };
     let text = small_file::read_text(path, VIEW_BYTES_MAX)
         .map_err(|error| refused(format!("cannot be read: {error}")))?;
@@ -140,7 +125,7 @@ fn read(path: &Path) -> Result<Document<serde::de::IgnoredAny>> {
 
 #[cfg(test)]
 mod tests {
-    use atoll_ring::{Epoch, Member, MemberState, NodeId, Partitions, View, Wish};
+    use atoll_ring::{Epoch, Member, MemberState, NodeId, Partitions, View};
 
     use super::*;
     use crate::exit::Exit;

@@ -95,10 +95,12 @@ async fn a_whole_testnet_comes_back() {
     client.close().await;
     assert!(testnet.ok(&["set", "members", "colours", "--bucket", "tags"]).contains("red"));
     until("the voters agree again", || {
-        let ran = testnet.run(&["cluster", "status", "-o", "json"]);
-        ran.code == 0 && json(&ran.stdout)["voters"].as_array().map(Vec::len) == Some(3)
+        // The exit code stays 5 until the restored nodes have verified their data.
+        let status = json(&testnet.run(&["status", "-o", "json"]).stdout);
+        let all_up = (0..3).all(|node| status["nodes"][node]["state"] == "up");
+        all_up && status["frozen"].is_null() && status["voters"].as_array().map(Vec::len) == Some(3)
     });
-    testnet.ok(&["cluster", "reweight", "n2", "2", "--yes", "--wait"]);
+    testnet.ok(&["cluster", "alter", "n2", "--weight", "2", "--yes", "--wait"]);
 }
 
 /// One node has lost its disk. It comes back from the backup, the others bring it the rest, and what they had acknowledged

@@ -34,7 +34,7 @@ fn the_life_of_a_bucket() {
         (&read["receipt"]["needed"], &read["receipt"]["owners_needed"]),
         (&1.into(), &1.into())
     );
-    let shown = json(&testnet, &["bucket", "show", "carts"]);
+    let shown = json(&testnet, &["bucket", "list", "carts"]);
     assert_eq!(shown["properties"]["timeout"], "2s", "{shown}");
     let knowing = shown["nodes"].as_object().expect("by node").values();
     assert_eq!(knowing.filter(|says| *says == "knows").count(), 5, "{shown}");

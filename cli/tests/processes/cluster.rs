@@ -178,7 +178,8 @@ fn a_node_moves_to_another_address() {
     let operator = site.profile("prod", "operator");
     until("all nodes are up", || site.run(&["status", "--cluster", &operator]).code == 0);
     site.ok(&["put", "k", "kept", "-w", "all", "--timeout", TIMEOUT, "--cluster", &operator]);
-    let readdress = ["cluster", "readdress", "n2", &moved, "--yes", "--cluster", &operator];
+    let readdress =
+        ["cluster", "alter", "n2", "--address", &moved, "--yes", "--cluster", &operator];
     let refused = site.run(&readdress);
     assert!(refused.code == 2 && refused.stderr.contains("stop n2"), "{refused:?}");
 
@@ -188,7 +189,7 @@ fn a_node_moves_to_another_address() {
     let config = settings.display().to_string();
     let too_early = site.run(&["node", "run", "--config", &config]);
     assert_eq!(too_early.code, 2, "{too_early:?}");
-    let next = format!("atoll cluster readdress n2 {moved}");
+    let next = format!("atoll cluster alter n2 --address {moved}");
     assert!(too_early.stderr.contains(&next), "{too_early:?}");
 
     until("nobody hears n2 any more", || site.run(&readdress).code == 0);

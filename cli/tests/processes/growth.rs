@@ -30,9 +30,9 @@ fn three_to_four_and_back() {
     all_are_there("all");
     let status = cluster_status(&testnet);
     assert_eq!(nodes(&status), ["n1", "n2", "n3", "n4"]);
-    let of_n4 = &status["members"][3];
-    assert_eq!(of_n4["state"], "active");
-    assert!(of_n4["partitions"].as_u64().expect("a number") >= 32, "{of_n4}");
+    let of_n4 = &status["nodes"][3];
+    assert_eq!(of_n4["membership"], "active");
+    assert!(of_n4["ownership"]["partitions"].as_u64().expect("a number") >= 32, "{of_n4}");
 
     testnet.ok(&["testnet", "decommission", "n2"]);
     all_are_there("all");
@@ -65,17 +65,17 @@ fn an_add_that_was_cut_short_goes_on() {
     let testnet = Testnet::up_with_partitions(3, 26_900, 64);
     let failed = testnet.run(&["testnet", "add", "--allow-faults", "--fail-sync", "1"]);
     assert!(failed.stderr.contains("n4 is registered and owns nothing"), "{failed:?}");
-    assert_eq!(cluster_status(&testnet)["members"][3]["state"], "joining");
+    assert_eq!(cluster_status(&testnet)["nodes"][3]["membership"], "joining");
     let added = testnet.ok(&["testnet", "add", "-o", "plain"]);
     assert!(added.starts_with("n4\t"), "{added}");
     let status = cluster_status(&testnet);
     assert_eq!(nodes(&status), ["n1", "n2", "n3", "n4"]);
-    assert_eq!(status["members"][3]["state"], "active");
+    assert_eq!(status["nodes"][3]["membership"], "active");
     let added = testnet.ok(&["testnet", "add", "-o", "plain"]);
     assert!(added.starts_with("n5\t"), "{added}");
 }
 
-/// `cluster remove` and `cluster leave` know nothing of a testnet. It did not start any more afterwards: the node that had gone
+/// `cluster leave` knows nothing of a testnet. It did not start any more afterwards: the node that had gone
 /// ended at once, and the start of the others was taken back.
 #[test]
 fn a_testnet_whose_nodes_the_ring_let_go() {
@@ -83,7 +83,7 @@ fn a_testnet_whose_nodes_the_ring_let_go() {
     testnet.ok(&["put", "k", "kept", "-w", "all"]);
     testnet.ok(&["testnet", "kill", "n5"]);
     until("nobody hears n5 any more", || {
-        testnet.run(&["cluster", "remove", "--dead", "n5", "--yes", "--wait"]).code == 0
+        testnet.run(&["cluster", "leave", "--dead", "n5", "--yes", "--wait"]).code == 0
     });
     testnet.ok(&["testnet", "down"]);
     let up = testnet.run(&["testnet", "up"]);
@@ -123,7 +123,7 @@ fn tokens_and_refusals() {
     assert_eq!(token["node"], "n4");
     let address = free_address(26_550);
     let status = cluster_status(&testnet);
-    let of_n1 = status["members"][0]["address"].as_str().expect("an address");
+    let of_n1 = status["nodes"][0]["address"].as_str().expect("an address");
 
     let epoch = || cluster_status(&testnet)["epoch"].as_u64().expect("a number");
     let refused = |arguments: &[&str], words: &[&str]| {
@@ -181,25 +181,25 @@ fn tokens_and_refusals() {
     refused(&["cluster", "join", "n4", "--yes"], &["n4 does not answer", "atoll node run"]);
 
     // members
-    refused(&["cluster", "reweight", "n1", "0"], &["weight 0", "atoll cluster leave n1"]);
+    refused(&["cluster", "alter", "n1", "--weight", "0"], &["weight 0", "atoll cluster leave n1"]);
     refused(&["cluster", "leave", "n1", "--yes"], &["2 nodes would be left", next]);
-    refused(&["cluster", "remove", "n1", "--yes"], &["atoll cluster leave n1"]);
     refused(
-        &["cluster", "remove", "--dead", "n1", "--yes"],
+        &["cluster", "leave", "--dead", "n1", "--yes"],
         &["n1 answers", "atoll cluster leave n1"],
     );
-    refused(&["cluster", "leave", "n9", "--yes"], &["no member", "atoll cluster status"]);
+    refused(&["cluster", "leave", "n9", "--yes"], &["no member", "atoll status"]);
     let config = testnet.node_config(1).display().to_string();
     let recover = ["cluster", "recover", "--from", "n1", "--yes", "--config", &config];
     refused(&recover, &["n1 runs", "stop n1"]);
     refused(&["ring", "cancel", "--yes"], &["nothing moves"]);
-    refused(&["cluster", "zone", "n1", "z9"], &["nobody to ask", "--yes"]);
+    refused(&["cluster", "alter", "n1", "--zone", "z9"], &["nobody to ask", "--yes"]);
 
     // a plan is good for one epoch
     let plan = at("zone.plan");
-    std::fs::write(&plan, testnet.ok(&["ring", "plan", "zone", "n1", "z9"])).expect("writable");
+    std::fs::write(&plan, testnet.ok(&["cluster", "alter", "n1", "--zone", "z9", "--dry-run"]))
+        .expect("writable");
     testnet.ok(&["ring", "commit", &plan, "--yes"]);
-    refused(&["ring", "commit", &plan, "--yes"], &["made for epoch", "atoll ring plan"]);
+    refused(&["ring", "commit", &plan, "--yes"], &["made for epoch", "--dry-run"]);
 
     // and a file of another cluster
     let other = Testnet::up_with_partitions(1, 26_600, 64);
@@ -227,7 +227,7 @@ fn frozen_and_thawed() {
         }
     };
     let status = |testnet: &Testnet| -> (Ran, Value) {
-        let ran = testnet.run(&["cluster", "status", "-o", "json"]);
+        let ran = testnet.run(&["status", "-o", "json"]);
         let document = serde_json::from_str(&ran.stdout).expect("JSON");
         (ran, document)
     };
@@ -237,7 +237,7 @@ fn frozen_and_thawed() {
     });
     assert!(testnet.ok(&["get", "k", "-r", "1"]).contains("before"));
     testnet.ok(&["put", "k", "meanwhile", "-w", "1"]);
-    let refused = testnet.run(&["cluster", "zone", "n1", "z9", "--yes"]);
+    let refused = testnet.run(&["cluster", "alter", "n1", "--zone", "z9", "--yes"]);
     assert_eq!(refused.code, 6, "{refused:?}");
     assert!(refused.stderr.contains("frozen") && refused.stderr.contains("1 of 3"), "{refused:?}");
 
@@ -249,17 +249,17 @@ fn frozen_and_thawed() {
 
     testnet.ok(&["testnet", "start", "n2", "n3"]);
     until("the ring thaws", &mut || status(&testnet).1["frozen"].is_null());
-    testnet.ok(&["cluster", "zone", "n1", "z9", "--yes"]);
-    assert_eq!(status(&testnet).1["members"][0]["zone"], "z9");
+    testnet.ok(&["cluster", "alter", "n1", "--zone", "z9", "--yes"]);
+    assert_eq!(status(&testnet).1["nodes"][0]["zone"], "z9");
 }
 
 fn cluster_status(testnet: &Testnet) -> Value {
-    let ran = testnet.run(&["cluster", "status", "-o", "json"]);
+    let ran = testnet.run(&["status", "-o", "json"]);
     serde_json::from_str(&ran.stdout).unwrap_or_else(|_| panic!("{ran:?}"))
 }
 
 fn nodes(status: &Value) -> Vec<&str> {
-    let members = status["members"].as_array().expect("a list").iter();
+    let members = status["nodes"].as_array().expect("a list").iter();
     members.map(|member| member["node"].as_str().expect("a name")).collect()
 }
 

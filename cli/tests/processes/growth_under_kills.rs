@@ -49,10 +49,12 @@ fn a_source_and_a_target_are_killed_while_a_node_comes() {
     assert_eq!(load.0.wait().expect("our child").code(), Some(130), "interrupted, as it was told");
 
     let status: Value =
-        serde_json::from_str(&testnet.until_ok(&["cluster", "status", "-o", "json"]))
-            .expect("JSON");
-    let of_n4 = &status["members"][3];
-    assert_eq!((of_n4["node"].as_str(), of_n4["state"].as_str()), (Some("n4"), Some("active")));
+        serde_json::from_str(&testnet.until_ok(&["status", "-o", "json"])).expect("JSON");
+    let of_n4 = &status["nodes"][3];
+    assert_eq!(
+        (of_n4["node"].as_str(), of_n4["membership"].as_str()),
+        (Some("n4"), Some("active"))
+    );
     let verdict: Value =
         serde_json::from_str(&testnet.ok(&["testnet", "judge", history, "-o", "json"]))
             .expect("JSON");

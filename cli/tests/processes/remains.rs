@@ -14,7 +14,7 @@ fn a_deleted_key_is_seen_to_go() {
     testnet.ok(&["del", "ann"]);
     let waiting = remains();
     assert!(waiting.code == 5 && waiting.stdout.contains("n3 did not answer"), "{waiting:?}");
-    let shown = testnet.ok(&["bucket", "show", "default"]);
+    let shown = testnet.ok(&["bucket", "list", "default"]);
     assert!(shown.contains("2 tombstones and 0 expired values wait on 2 nodes"), "{shown}");
 
     testnet.ok(&["testnet", "start", "n3"]);

@@ -73,7 +73,7 @@ fn strong_keys_outlive_changes_of_the_replicas() {
     };
     count_all("--if-absent");
     for (replicas, condition) in [("5", "--if-value 1"), ("3", "--if-value 2")] {
-        testnet.ok(&["cluster", "replicas", replicas, "--yes", "--wait"]);
+        testnet.ok(&["cluster", "rebalance", "--replicas", replicas, "--yes", "--wait"]);
         count_all(condition);
     }
 }

@@ -20,7 +20,7 @@ fn advice_is_given_applied_and_checked() {
     assert_eq!((&advice["best"]["r"], &advice["best"]["w"]), (&1.into(), &2.into()), "{advice}");
     assert_eq!(advice["settings"].as_array().map(Vec::len), Some(9), "{advice}");
     assert_eq!((&advice["applied"], &advice["told_by"]), (&true.into(), &3.into()), "{advice}");
-    let carts = document(&testnet, &["bucket", "show", "carts"], 0);
+    let carts = document(&testnet, &["bucket", "list", "carts"], 0);
     assert_eq!(carts["properties"]["r"], "1", "{carts}");
     assert_eq!(carts["properties"]["w"], "2", "{carts}");
     let told = testnet.ok(&[&["tune"], &easy[..]].concat());

@@ -134,7 +134,7 @@ Certificates and settings are kept. `atoll status` shows how far it is.")]
 #[command(after_help = "\
 The first free block of UDP ports at or above the base port is taken: n3 is at 7403, in the second
 testnet at 7413. All of this is written down and never changes; `testnet add` and `decommission` change
-who is a node of it, and so do `cluster leave` and `cluster remove`.")]
+who is a node of it, and so does `cluster leave`.")]
 pub struct UpArgs {
     /// How many nodes, 1 to 64 [default: 5]
     #[arg(short = 'n', long, value_name = "N")]

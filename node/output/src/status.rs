@@ -1,9 +1,9 @@
 //! How the nodes are, each asked itself: `atoll.status/v1`.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use atoll_client::{Client, NodeId, NodeStatus, View};
-use atoll_ring::Member;
+use atoll_ring::{Member, Owners};
 use atoll_wire::Times;
 use futures_util::future::join_all;
 use serde::Serialize;
@@ -20,12 +20,33 @@ pub struct ClusterStatus {
     pub frozen: Option<String>,
     /// What moves from owner to owner.
     pub moves: Moves,
+    /// The Raft leader, if one is known. Only operators receive this and the following fields.
+    pub leader: Option<NodeId>,
+    /// The highest number of voters that any node can reach.
+    pub voters_reachable: Option<u8>,
+    /// The reason why a pending change of the voters cannot be made.
+    pub voters_wait: Option<String>,
+}
+
+/// The part of the ring that a member owns, and how a pending change alters it.
+#[derive(Clone, Copy, Default, Serialize)]
+pub struct Ownership {
+    /// The number of partitions that it owns now.
+    pub partitions: u32,
+    /// Its fraction of all replicas, from 0 to 1.
+    pub share: f64,
+    /// The number of partitions that it will receive.
+    pub partitions_coming: u32,
+    /// The number of partitions that it will hand off.
+    pub partitions_going: u32,
 }
 
 /// A member, and what came of asking it.
 pub struct Asked {
     /// The member.
     pub member: Member,
+    /// Its part of the ring.
+    pub ownership: Ownership,
     /// What is not as it should be.
     pub reason: Option<String>,
     /// `None`: it is silent.
@@ -36,25 +57,37 @@ impl ClusterStatus {
     /// Asks all members at once, each for so long.
     pub async fn ask(client: &Arc<Client>, timeout: Duration) -> ClusterStatus {
         let view = client.view();
-        let ask = async |member: &Member| match client.status(member.id, timeout).await {
-            Ok(status) => {
-                Asked { member: member.clone(), reason: remark(&status), status: Some(status) }
-            }
-            Err(error) => {
-                Asked { member: member.clone(), reason: Some(error.to_string()), status: None }
-            }
+        let owned = ownership(&view);
+        let ask = async |member: &Member| {
+            let (reason, status) = match client.status(member.id, timeout).await {
+                Ok(status) => (remark(&status), Some(status)),
+                Err(error) => (Some(error.to_string()), None),
+            };
+            let ownership = owned.get(&member.id).copied().unwrap_or_default();
+            Asked { member: member.clone(), ownership, reason, status }
         };
         let nodes = join_all(view.members().iter().map(ask)).await;
-        let reports = client.moves(timeout).await;
-        let reports = reports.into_iter().filter_map(|(node, report)| Some((node, report.ok()?)));
-        let moves = Moves::of(&view, &reports.collect());
+        let reports = client.moves(timeout).await.into_iter();
+        let reports = reports.filter_map(|(node, report)| Some((node, report.ok()?))).collect();
+        let moves = Moves::of(&view, &reports);
         let frozen = moves.frozen.as_ref().map(|why| ring::in_words(&view, why));
-        ClusterStatus { view, nodes, frozen, moves }
+        // A node that cannot change the ring may remember a former leader.
+        let mut current = reports.values().filter(|report| report.frozen.is_empty());
+        let leader = current.find_map(|report| report.leader).map(NodeId);
+        let voters_reachable = reports.values().map(|report| report.voters_reachable).max();
+        let mut waits = reports.values().map(|report| &report.voters_wait);
+        let voters_wait = waits.find(|why| !why.is_empty()).cloned();
+        ClusterStatus { view, nodes, frozen, moves, leader, voters_reachable, voters_wait }
     }
 
     /// Whether each node answers, serves, hears the others and doubts nothing.
     pub fn is_healthy(&self) -> bool {
         self.nodes.iter().all(|node| node.reason.is_none())
+    }
+
+    /// Returns the nodes that were invited and have not registered yet.
+    pub fn invited(&self) -> Vec<String> {
+        self.view.invitations().iter().map(|open| open.node.to_string()).collect()
     }
 
     /// The document, with what its reader should know of himself.
@@ -64,6 +97,18 @@ impl ClusterStatus {
             cluster: self.view.cluster().to_string(),
             epoch: self.view.epoch().0,
             healthy: self.is_healthy(),
+            partitions: self.view.partitions().count(),
+            replicas: self.view.replicas(),
+            ?leader: self.leader.map(|node| node.to_string()),
+            voters: self.view.voters().iter().map(NodeId::to_string).collect::<Vec<_>>(),
+            ?voters_reachable: self.voters_reachable,
+            ?voters_wait: self.voters_wait.as_ref(),
+            moving: self.moves.moving.len(),
+            waiting: self.moves.waiting.len(),
+            // partitions that a cancelled change has left with the wrong owners
+            left_over: self.view.left_over(),
+            invited: self.invited(),
+            removed: self.view.removed().len(),
             nodes: self.nodes.iter().map(Asked::document).collect::<Vec<_>>(),
             // why the ring cannot be changed now; absent if it can, or if only an operator may know
             ?frozen: self.frozen.as_ref(),
@@ -102,11 +147,37 @@ impl Asked {
             address: self.member.address.to_string(),
             zone: &self.member.zone,
             state: self.state(),
+            membership: self.member.state.to_string(),
+            weight: self.member.weight,
+            incarnation: self.member.incarnation,
+            ownership: self.ownership,
             ?reason: self.reason.as_ref(),
             ?warnings: (!warnings.is_empty()).then_some(warnings),
             ?status: self.status.as_ref().map(status_document),
         }
     }
+}
+
+/// Computes the ownership of each node that owns partitions or is about to.
+fn ownership(view: &View) -> BTreeMap<NodeId, Ownership> {
+    let mut nodes: BTreeMap<NodeId, Ownership> = BTreeMap::new();
+    for partition in view.partitions().all() {
+        let (Owners::One(current) | Owners::Joint { old: current, .. }) = view.owners(partition);
+        let target = view.wanted().get(&partition).map_or(view.settled(partition), Vec::as_slice);
+        for owner in current {
+            let node = nodes.entry(*owner).or_default();
+            node.partitions += 1;
+            node.partitions_going += u32::from(!target.contains(owner));
+        }
+        for owner in target.iter().filter(|node| !current.contains(node)) {
+            nodes.entry(*owner).or_default().partitions_coming += 1;
+        }
+    }
+    let total: u32 = nodes.values().map(|node| node.partitions).sum();
+    for node in nodes.values_mut() {
+        node.share = f64::from(node.partitions) / f64::from(total);
+    }
+    nodes
 }
 
 /// What is not as it should be with a node that answers.

@@ -617,7 +617,7 @@ impl Replication {
             true => String::new(),
             false => format!(
                 "; {} stored it, but too few other nodes were heard since the start to tell whether the key still lies there, so \
-                 that does not count: start the others, or remove those that will not return (atoll cluster remove --dead)",
+                 that does not count: start the others, or remove those that will not return (atoll cluster leave --dead)",
                 named.join(" and ")
             ),
         }

@@ -1,7 +1,7 @@
 //! A node that is started at another address than before: the other members say whether it may.
 //!
 //! The others look for a node at the address that the view has for it. A node that listens elsewhere is one of two things: it
-//! was moved, and an operator has said so (`atoll cluster readdress`), or it is a copy of a node that still runs at its old
+//! was moved, and an operator has said so (`atoll cluster alter --address`), or it is a copy of a node that still runs at its old
 //! place. Its own view, which is as old as its last stop, cannot tell them apart. So it asks, with the certificate of the
 //! node, before it has listened anywhere or written anything.
 //!

@@ -163,7 +163,7 @@ fn revokes_others(who: &Holder, certificates: &Certificates) -> Result<(), Failu
     match of.map(str::parse::<atoll_ring::NodeId>) {
         Some(Ok(node)) if of == Some(&node.to_string()) => refused(format!(
             "{node} is a node, and its rights end when it is no member any more: atoll cluster leave {node}, or atoll \
-             cluster remove --dead {node}. One certificate of a node is revoked by its serial number"
+             cluster leave --dead {node}. One certificate of a node is revoked by its serial number"
         )),
         _ => Ok(()),
     }

@@ -226,7 +226,7 @@ async fn nobody_is_shut_out_by_mistake() {
         changing(Change::Access(AccessChange::Revoke(whose)))
     };
     for (whose, word) in
-        [("boss", "another operator"), ("n3", "atoll cluster remove"), ("@a", "role")]
+        [("boss", "another operator"), ("n3", "atoll cluster leave"), ("@a", "role")]
     {
         let refused = ask(&cluster, N1, &operator(), revoke(whose)).await.expect_err(whose);
         assert_eq!(refused.code, ErrorCode::BadGrant);

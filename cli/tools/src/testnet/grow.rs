@@ -50,7 +50,7 @@ Example:
   atoll testnet decommission n2
 
 The node gives away all it owns while it goes on serving; then it is ended. Its files stay, and its number is never
-used again. A node that is dead cannot give anything away: atoll cluster remove --dead n2, then decommission.")]
+used again. A node that is dead cannot give anything away: atoll cluster leave --dead n2, then decommission.")]
 pub struct DecommissionArgs {
     /// Which, such as n2 or 2
     #[arg(value_name = "NODE")]
@@ -110,7 +110,7 @@ pub async fn decommission(home: &Home, args: DecommissionArgs, format: Format) -
         if !matches!(known.condition()?, Condition::Running(_)) {
             let what = format!("{node} does not run, so it cannot give away what it owns");
             return Err(Failed::unchanged(what).hint(format!(
-                "atoll testnet start {node}; or, if it is lost: atoll cluster remove --dead {node}"
+                "atoll testnet start {node}; or, if it is lost: atoll cluster leave --dead {node}"
             )));
         }
         let leaves = Wish::Leave { node };

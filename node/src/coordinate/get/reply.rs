@@ -214,7 +214,7 @@ impl Read {
         if !words.is_empty() && !away.is_empty() {
             words += &format!(
                 ". That needs {}: start it, with an empty data directory if need be, or let a new node take its place (`atoll \
-                 cluster token`, then `remove --dead`)",
+                 cluster token`, then `leave --dead`)",
                 named(&mut away.into_iter())
             );
         }

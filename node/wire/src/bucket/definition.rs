@@ -175,7 +175,7 @@ pub enum BadDefinition {
     ZeroN,
     /// More copies than there are owners.
     #[error(
-        "N={n} is more than the {replicas} owners that each partition has; `atoll ring plan` shows how to have more"
+        "N={n} is more than the {replicas} owners that each partition has; `atoll cluster rebalance --replicas N` adds more"
     )]
     NAboveReplicas {
         /// Copies asked for.
