@@ -138,7 +138,7 @@ impl From<FaultError> for Failed {
             }
             FaultError::Wish(wish) => {
                 let hint = match wish {
-                    WishError::EmptyGroup | WishError::TwoGroups(_) | WishError::OneGroup => {
+                    WishError::TwoGroups(_) | WishError::OneGroup => {
                         "groups such as n1,n2 n3; nodes that are not named are one group more"
                     }
                     WishError::TooFew { .. } => "atoll testnet add",

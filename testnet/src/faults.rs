@@ -5,7 +5,9 @@
 //! and written, and takes effect when the node reads it. There is no third way: whoever can be reached by neither is an error.
 //!
 //! [`change`] is all or nothing as far as the nodes allow it: everything is read and checked before anything is written, and
-//! if some cannot be told the others get back what they had. [`links`] says what a wish means for the links of each node.
+//! if some cannot be told the others get back what they had.
+//!
+//! A [`Fault`] describes any fault, [`parse`] reads one, and [`links`] computes its link rules.
 
 use std::time::Duration;
 
@@ -27,9 +29,13 @@ use crate::{
     testnet::Testnet,
 };
 
+mod fault;
+mod grammar;
 pub mod links;
 
-pub use links::{LinkWish, Shape, Way, WishError};
+pub use fault::{Direction, Effect, Fault, LinkEffect, Schedule};
+pub use grammar::{GRAMMAR, parse};
+pub use links::{Shape, WishError};
 
 /// What goes wrong within a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -57,7 +57,7 @@ pub use credentials::CredentialsError;
 pub use door::{Door, DoorError};
 pub use down::down;
 pub use event::{Event, Hear};
-pub use faults::{FaultError, LinkWish, NodeFault};
+pub use faults::{FaultError, NodeFault};
 pub use grow::AddError;
 pub use grown::{Added, Grown};
 pub use health::{Flaw, Hearing, Net};

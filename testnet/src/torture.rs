@@ -10,12 +10,12 @@
 //! time that something was broken (`well`). If that does not come about in time the step is left out, and that is said.
 //! Everything else may happen at any time and to any number of nodes: it costs answers, and no data.
 
-mod fault;
 mod fault_runner;
+mod kind;
 mod lists;
 mod plan;
 mod well;
 
-pub use fault::{Fault, FaultKind, Harm};
 pub use fault_runner::{Ended, FaultRunner, Said, TortureError};
+pub use kind::FaultKind;
 pub use plan::{Plan, Step};

@@ -113,7 +113,7 @@ fn one_node_comes_back_among_the_living() {
     testnet.ok(&["cluster", "backup", path(&backup)]);
     testnet.ok(&["put", "old", "2", "-w", "all"]);
     testnet.ok(&["put", "new", "3", "-w", "all"]);
-    testnet.ok(&["testnet", "wipe", "n2"]);
+    testnet.ok(&["testnet", "fault", "add", "wipe", "n2"]);
     let config = testnet.node_config(2);
     let restore = ["cluster", "restore", path(&backup), "--config", path(&config)];
     until("the others know that it is gone", || testnet.run(&restore).code == 0);
@@ -144,7 +144,7 @@ fn what_is_refused() {
     refused(&testnet.run(&aside), &["n1 runs", "stop n1"]);
 
     // n1 is gone, n2 lives
-    testnet.ok(&["testnet", "wipe", "n1"]);
+    testnet.ok(&["testnet", "fault", "add", "wipe", "n1"]);
     let whole = [&restore[..], &["--whole-cluster"]].concat();
     until("n2 knows that n1 is gone", || {
         let ran = testnet.run(&whole);

@@ -23,7 +23,7 @@ fn a_damaged_disk_is_repaired_by_the_others() {
         testnet.ok(&["put", &format!("k{number}"), "v", "-w", "all"]);
     }
 
-    let corrupt = json(&["testnet", "corrupt", "n2", "--records", "3"]);
+    let corrupt = json(&["testnet", "fault", "add", "corrupt", "n2", "3"]);
     assert_eq!(corrupt["schema"], "atoll.testnet-corrupt/v1");
     let records = corrupt["records"].as_array().expect("three");
     assert_eq!(records.len(), 3, "{corrupt}");
@@ -50,7 +50,7 @@ fn a_damaged_disk_is_repaired_by_the_others() {
     assert!(testnet.log(2).contains("damaged"), "{}", testnet.log(2));
     testnet.until_ok(&["repair", "status"]);
 
-    let cut = json(&["testnet", "truncate-journal", "n2", "--bytes", "2000"]);
+    let cut = json(&["testnet", "fault", "add", "truncate-journal", "n2", "2000"]);
     let journal = &cut["journals"][0];
     let bytes = |name: &str| journal[name].as_u64().expect("a number");
     assert_eq!(bytes("bytes_before") - bytes("bytes_after"), 2000, "{cut}");
@@ -61,12 +61,12 @@ fn a_damaged_disk_is_repaired_by_the_others() {
     assert_ne!(status["nodes"][1]["status"]["incarnation"], 0, "{status}");
     read_all();
 
-    let refused = testnet.run(&["testnet", "corrupt", "n3", "--records", "1000000"]);
+    let refused = testnet.run(&["testnet", "fault", "add", "corrupt", "n3", "1000000"]);
     assert_eq!(refused.code, 2, "{refused:?}");
     assert!(refused.stderr.contains("at most"), "{refused:?}");
-    testnet.ok(&["testnet", "wipe", "n3"]);
+    testnet.ok(&["testnet", "fault", "add", "wipe", "n3"]);
     for command in ["corrupt", "truncate-journal"] {
-        let refused = testnet.run(&["testnet", command, "n3"]);
+        let refused = testnet.run(&["testnet", "fault", "add", command, "n3"]);
         assert_eq!(refused.code, 2, "{refused:?}");
         assert!(refused.stderr.contains("holds no data"), "{refused:?}");
     }

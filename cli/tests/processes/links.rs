@@ -14,7 +14,7 @@ fn a_partition_is_seen_and_heals() {
         testnet.run(&strict).code
     };
     assert_eq!((put("n1"), put("n2")), (0, 0));
-    testnet.ok(&["testnet", "fault", "partition", "n1"]);
+    testnet.ok(&["testnet", "fault", "add", "partition", "n1"]);
     assert!([6, 7].contains(&put("n1")), "n1 wrote without a majority");
     assert_eq!(put("n2"), 0);
     let cut = ["n1 n2 cut now", "n1 n3 cut now", "n2 n1 cut now", "n3 n1 cut now"];
@@ -23,8 +23,8 @@ fn a_partition_is_seen_and_heals() {
     assert_eq!(listed(&testnet), cut);
 
     // another cut takes its place, what is slow stays
-    testnet.ok(&["testnet", "fault", "slow", "n2", "n3", "20ms±5"]);
-    testnet.ok(&["testnet", "fault", "isolate", "n1", "--oneway", "in"]);
+    testnet.ok(&["testnet", "fault", "add", "slow", "n2", "n3", "20ms±5"]);
+    testnet.ok(&["testnet", "fault", "add", "isolate", "n1", "in"]);
     let one_way =
         ["n2 n1 cut now", "n2 n3 20 ms ± 5 ms now", "n3 n1 cut now", "n3 n2 20 ms ± 5 ms now"];
     assert_eq!(listed(&testnet), one_way);
@@ -40,7 +40,7 @@ fn a_partition_is_seen_and_heals() {
 #[test]
 fn heal_works_while_a_node_is_cut_off() {
     let testnet = Testnet::up_with_faults(3, 31_600);
-    testnet.ok(&["testnet", "fault", "partition", "n1"]);
+    testnet.ok(&["testnet", "fault", "add", "partition", "n1"]);
     let via_n1 = ["put", "k", "v", "--blind", "--strict", "--via", "n1"];
     until("n1 knows that it is alone", || testnet.run(&via_n1).code == 6);
     for key in 0..20 {
@@ -55,7 +55,7 @@ fn heal_works_while_a_node_is_cut_off() {
 #[test]
 fn nodes_keep_times_and_faults_by_themselves() {
     let testnet = Testnet::up_with_faults(3, 31_100);
-    testnet.ok(&["testnet", "fault", "isolate", "n1", "--for", "1s"]);
+    testnet.ok(&["testnet", "fault", "add", "isolate", "n1", "for", "1s"]);
     until("it is over", || listed(&testnet).is_empty());
     until("n1 writes again", || {
         let put = ["put", "k", "v", "--blind", "--strict", "--timeout", "2s", "--via", "n1"];
@@ -63,7 +63,7 @@ fn nodes_keep_times_and_faults_by_themselves() {
     });
 
     testnet.ok(&["testnet", "stop", "n3"]);
-    let told = testnet.ok(&["testnet", "fault", "isolate", "n3", "-o", "json"]);
+    let told = testnet.ok(&["testnet", "fault", "add", "isolate", "n3", "-o", "json"]);
     let told: Value = serde_json::from_str(&told).expect("a document");
     let effects: Vec<&str> = told["nodes"]
         .as_array()
@@ -72,7 +72,7 @@ fn nodes_keep_times_and_faults_by_themselves() {
         .map(|node| text(&node["takes_effect"]))
         .collect();
     assert_eq!(effects, ["now", "now", "when started"]);
-    testnet.ok(&["testnet", "wipe", "n3"]);
+    testnet.ok(&["testnet", "fault", "add", "wipe", "n3"]);
     let waits =
         ["n1 n3 cut now", "n2 n3 cut now", "n3 n1 cut when started", "n3 n2 cut when started"];
     assert_eq!(listed(&testnet), waits);
@@ -91,7 +91,7 @@ fn faults_that_cannot_be_are_refused() {
         }
     };
     let whole = Testnet::up(2, 31_200);
-    refused(&whole, &["fault", "partition", "n1"], &["n1 of testnet dev", "--allow-faults"]);
+    refused(&whole, &["fault", "add", "partition", "n1"], &["n1 of testnet dev", "--allow-faults"]);
     refused(&whole, &["fault", "ls"], &["--allow-faults"]);
     refused(&whole, &["up", "--allow-faults"], &["dev runs", "testnet down dev"]);
     whole.ok(&["testnet", "down"]);
@@ -100,26 +100,27 @@ fn faults_that_cannot_be_are_refused() {
     whole.ok(&["testnet", "fault", "ls"]);
 
     let testnet = Testnet::up_with_faults(3, 31_300);
-    testnet.ok(&["testnet", "fault", "isolate", "n1"]);
+    testnet.ok(&["testnet", "fault", "add", "isolate", "n1"]);
     let before = listed(&testnet);
     for (arguments, words) in [
         (&["partition", "n1", "n9"][..], &["no node n9", "n1 to n3"][..]),
-        (&["partition", "n1", ""], &["a group has no nodes", "n1,n2 n3"]),
-        (&["partition", "n1,n2", "n2,n3"], &["n2 is in two groups"]),
+        (&["partition", "n1", ""], &["\"\" is no node", "n3 or 3"]),
+        (&["partition", "n1,n2", "n2,n3"], &["n2 is in two groups", "n1,n2 n3"]),
         (&["partition", "n1,n2,n3"], &["cuts nothing"]),
         (&["isolate", "n7"], &["no node n7"]),
         (&["ring"], &["ring needs at least 4 nodes", "testnet add"]),
         (&["slow", "n1", "n1", "40ms"], &["n1 is named twice"]),
-        (&["slow", "n1", "n2"], &["no delay", "40ms±10ms"]),
-        (&["flaky", "5"], &["no chance"]),
-        (&["drop", "5%", "--every", "20s"], &["--for"]),
-        (&["drop", "5%", "--for", "30s", "--every", "20s"], &["a longer --every"]),
-        (&["rate", "fast"], &["no rate"]),
+        (&["slow", "n1", "n2"], &["invalid delay", "40ms±10ms"]),
+        (&["flaky", "5"], &["invalid probability"]),
+        (&["drop", "5%", "every", "20s"], &["needs a duration"]),
+        (&["drop", "5%", "for", "30s", "every", "20s"], &["must be longer"]),
+        (&["kill", "n1", "for", "5s"], &["cannot end automatically"]),
+        (&["rate", "fast"], &["invalid rate"]),
     ] {
-        refused(&testnet, &[&["fault"], arguments].concat(), words);
+        refused(&testnet, &[&["fault", "add"], arguments].concat(), words);
     }
     testnet.ok(&["testnet", "stop", "n3"]);
-    refused(&testnet, &["fault", "wan3"], &["n3 is stopped"]);
+    refused(&testnet, &["fault", "add", "wan3"], &["n3 is stopped"]);
     testnet.ok(&["testnet", "start", "n3"]);
     assert_eq!(listed(&testnet), before);
 }

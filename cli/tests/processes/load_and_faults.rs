@@ -9,7 +9,7 @@ use crate::{links::listed, testnet::Testnet};
 #[test]
 fn a_load_meets_faults_and_leaves_none() {
     let testnet = Testnet::up_with_faults(3, 31_400);
-    testnet.ok(&["testnet", "fault", "slow", "n1", "n2", "3ms"]);
+    testnet.ok(&["testnet", "fault", "add", "slow", "n1", "n2", "3ms"]);
     let before = listed(&testnet);
     let (report, lasts_s) = [1, 4, 16]
         .into_iter()
@@ -35,7 +35,7 @@ fn a_load_meets_faults_and_leaves_none() {
         ("at 1s kill n9", "no node n9"),
         ("at 1s isolate n9", "no node n9"),
         ("at 1s explode n1", "explode"),
-        ("at 1s up", "nothing that goes wrong"),
+        ("at 1s up", "unknown fault \"up\""),
         ("kill n1", "at 20s partition"),
     ] {
         let ran = testnet.run(&[&load[..], &["--fault", fault]].concat());

@@ -53,7 +53,7 @@ fn a_wiped_node_comes_back_as_a_new_incarnation() {
     fill(&testnet);
     let mut seen = vec![incarnation(&testnet, 2)];
     for _ in 1..=2 {
-        let wiped = testnet.run(&["testnet", "wipe", "n2"]);
+        let wiped = testnet.run(&["testnet", "fault", "add", "wipe", "n2"]);
         assert_eq!(wiped.code, 0, "{wiped:?}");
         assert!(wiped.stderr.contains("atoll testnet restart n2"), "{wiped:?}");
         assert!(testnet.folder().join("n2/node.key").exists(), "its credentials stay");
@@ -65,7 +65,7 @@ fn a_wiped_node_comes_back_as_a_new_incarnation() {
         assert!(testnet.log(2).contains("is empty"), "{}", testnet.log(2));
         all_are_found_through(&testnet, "n2");
     }
-    let document = testnet.ok(&["testnet", "wipe", "n3", "-o", "json"]);
+    let document = testnet.ok(&["testnet", "fault", "add", "wipe", "n3", "-o", "json"]);
     let document: serde_json::Value = serde_json::from_str(&document).expect("JSON");
     assert_eq!(document["nodes"], serde_json::json!(["n3"]));
     assert!(document["next"].as_str().expect("a command").contains("restart n3"));
@@ -88,7 +88,7 @@ fn an_emptied_data_directory_is_not_a_first_start() {
 fn a_wiped_node_serves_without_a_majority() {
     let testnet = Testnet::up(3, 24_500);
     fill(&testnet);
-    testnet.ok(&["testnet", "wipe", "n2"]);
+    testnet.ok(&["testnet", "fault", "add", "wipe", "n2"]);
     testnet.ok(&["testnet", "kill", "n1", "n3"]);
     testnet.ok(&["testnet", "start", "n2"]);
     testnet.ok(&["put", "alone", "v", "--blind", "-w", "1", "--via", "n2"]);

@@ -13,7 +13,7 @@ fn disks_and_clocks_go_wrong_and_are_healed() {
         testnet.run(&[&put[..], &["--timeout", "2s", "--via", "n1"]].concat()).code
     };
     let broken = |arguments: &[&str], listed: &str| {
-        testnet.ok(&[&["testnet", "fault"], arguments].concat());
+        testnet.ok(&[&["testnet", "fault", "add"], arguments].concat());
         let list = testnet.ok(&["testnet", "fault", "ls", "-o", "plain"]);
         assert!(list.contains(listed) && list.lines().count() == 1, "{arguments:?}: {list}");
     };
@@ -21,13 +21,13 @@ fn disks_and_clocks_go_wrong_and_are_healed() {
     let patient_put = ["put", "k", "v", "--blind", "-w", "all", "--strict", "--via", "n1"];
     testnet.ok(&patient_put);
 
-    broken(&["disk", "full", "n2"], "n2\t-\tdisk\t0 bytes free\tnow");
+    broken(&["disk-full", "n2"], "n2\t-\tdisk\t0 bytes free\tnow");
     until("n2 takes no writes", || testnet.run(&["status"]).stdout.contains("read-only"));
     assert_ne!(put_all("default"), 0);
     heal();
     until("n2 takes writes again", || put_all("default") == 0);
 
-    broken(&["disk", "slow", "minority", "10s"], "n3\t-\tdisk\tslower by 10000 ms\tnow");
+    broken(&["disk-slow", "minority", "10s"], "n3\t-\tdisk\tslower by 10000 ms\tnow");
     assert!([6, 7].contains(&put_all("default")), "n3 has fsynced at once");
     // too little time to wait for the disk of n3
     let two = ["put", "k", "v", "--blind", "-w", "2", "--via", "n1", "--timeout", "5s"];
@@ -44,7 +44,7 @@ fn disks_and_clocks_go_wrong_and_are_healed() {
         said.contains("takes no writes that go by time: its clock is 36") && said.contains("behind")
     };
     assert!(!is_off());
-    broken(&["clock", "n1", "-1h"], "n1\t-\tclock\tahead by -3600000 ms\tnow");
+    broken(&["clock-behind", "n1", "1h"], "n1\t-\tclock\tahead by -3600000 ms\tnow");
     until("n1 takes no writes that its clock would order", is_off);
     testnet.ok(&patient_put); // nothing else goes by the clock
     testnet.ok(&["testnet", "restart", "n1"]);
@@ -53,12 +53,12 @@ fn disks_and_clocks_go_wrong_and_are_healed() {
     until("n1 goes by the right time", || !is_off());
 
     for (arguments, words) in [
-        (&["disk", "slow", "n1", "1h"][..], "1 to 10000"),
-        (&["disk", "full", "n9"], "it has n1 to n3"),
-        (&["clock", "n1", "1h"], "such as +1h or -5m"),
-        (&["clock", "n1", "+1h", "--seed", "7"], "leave it out"),
+        (&["disk-slow", "n1", "1h"][..], "1 to 10000"),
+        (&["disk-full", "n9"], "it has n1 to n3"),
+        (&["clock-ahead", "n1", "1"], "invalid time"),
+        (&["clock-ahead", "n1", "1h", "--seed", "7"], "leave it out"),
     ] {
-        let refused = testnet.run(&[&["testnet", "fault"], arguments].concat());
+        let refused = testnet.run(&[&["testnet", "fault", "add"], arguments].concat());
         assert_eq!(refused.code, 2, "{arguments:?}: {refused:?}");
         assert!(refused.stderr.contains(words), "{arguments:?}: {refused:?}");
     }
@@ -73,12 +73,12 @@ fn a_certificate_expires_and_is_renewed() {
     testnet.ok(&["put", "k", "v", "-w", "all"]);
     let paused = testnet.run(&["testnet", "pause", "n2"]);
     assert_eq!(paused.code, 0, "{paused:?}");
-    let refused = testnet.run(&["testnet", "fault", "certs", "expire", "n2"]);
+    let refused = testnet.run(&["testnet", "fault", "add", "expire-cert", "n2"]);
     assert_eq!(refused.code, 2, "{refused:?}");
     assert!(refused.stderr.contains("atoll testnet resume n2"), "{refused:?}");
     testnet.ok(&["testnet", "resume", "n2"]);
 
-    testnet.ok(&["testnet", "fault", "certs", "expire", "n2"]);
+    testnet.ok(&["testnet", "fault", "add", "expire-cert", "n2"]);
     let list = testnet.ok(&["testnet", "fault", "ls", "-o", "plain"]);
     assert!(list.contains("n2\t-\tcertificate\texpired\tnow"), "{list}");
     assert_ne!(testnet.run(&["get", "k", "--via", "n2", "--timeout", "2s"]).code, 0);

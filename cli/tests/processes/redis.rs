@@ -88,7 +88,7 @@ fn a_connection_reads_its_own_writes() {
     let door = Door::open(&testnet, &[]);
     let mut client = door.client();
     client.check(&[("ATOLL.WITH w all SET k old", "+OK"), ("WAIT 2 0", ":2")]);
-    testnet.ok(&["testnet", "fault", "isolate", "n3"]);
+    testnet.ok(&["testnet", "fault", "add", "isolate", "n3"]);
     client.check(&[("ATOLL.USE via n1 strict", "+OK"), ("SET k new", "+OK"), ("WAIT 2 0", ":1")]);
     assert!(client.ask("ATOLL.RECEIPT").contains(r#""coordinator":"n1""#));
     client.check(&[("ATOLL.WITH via n3 r 1 timeout 200ms GET k", "-TRYAGAIN…")]);

@@ -32,7 +32,7 @@ fn a_short_torture_is_acquitted_and_a_forgery_is_not() {
     let file = home.path().join("torture.jsonl");
     let history = file.to_str().expect("plain path");
     let what = ["testnet", "torture", "--for", "12s", "--seed", "20", "-n", "3"];
-    let how = ["--faults", "kill,pause,restart", "--base-port", "15000", "--history", history];
+    let how = ["--faults", "kill,pause,stop", "--base-port", "15000", "--history", history];
     let ran = atoll(&home, &[&what[..], &how, &["-o", "json"]].concat());
     assert_eq!(ran.code, 0, "{ran:?}");
     let report = document(&ran);

@@ -116,7 +116,7 @@ fn a_home_with_a_slow_disk_was_asked() {
     let put = || testnet.run(&["put", "ann", "1", "--bucket", "bank", "--timeout", "10s"]).stderr;
     let first = put();
     let home = first.lines().find_map(|line| line.split_once(" coordinated")).expect("a receipt").0;
-    testnet.ok(&["testnet", "fault", "disk", "slow", home, "500ms"]);
+    testnet.ok(&["testnet", "fault", "add", "disk-slow", home, "500ms"]);
     let receipt = put();
     assert!(receipt.contains("linearizable") && !receipt.contains("not asked"), "{receipt}");
 }

@@ -49,15 +49,14 @@ Examples:
   atoll testnet start n2                     and back again, with its data
   atoll testnet restart n2 --allow-faults --fail-sync 7
                                              its disk will fail, and it will stop with exit code 10
-  atoll testnet wipe n2                      its disk is lost; restart it, and the others repair it
-  atoll testnet fault partition n1,n2 n3,n4,n5
+  atoll testnet fault add wipe n2            delete its data; after a start, the others repair it
+  atoll testnet fault add partition n1,n2 n3,n4,n5
                                              two sides; needs up --allow-faults; healed by: testnet heal
   atoll testnet pause n3 n4                  they keep their sockets and say nothing
   atoll testnet kill minority                as many as can be missing; also zone:z1, owners-of:cart:7
   atoll testnet restart --random 2 --seed 7  two, and the same two with the same seed
   atoll testnet add                          one node more, while it serves
   atoll testnet decommission n2              one node less; it gives away what it owns first
-  atoll testnet corrupt n2 --records 3       a disk that forgets; start it, and the others repair it
   atoll testnet logs -f --merged             all nodes on one time line
   eval \"$(atoll testnet env)\"                where everything is, for scripts
   atoll testnet export compose DIR           the same cluster in containers; systemd: on real hosts
@@ -90,18 +89,6 @@ pub enum TestnetCommand {
     Kill(Nodes),
     /// End nodes with SIGTERM and wait for it
     Stop(Nodes),
-    /// Take the disks of nodes away: kill them and remove all they have stored
-    #[command(after_help = "\
-Example:
-  atoll testnet wipe n2 && atoll testnet restart n2
-
-A node that comes back with an empty disk takes a new incarnation. Its answers do not count until it was compared with the other owners of its keys.
-Certificates and settings are kept. `atoll status` shows how far it is.")]
-    Wipe(Nodes),
-    /// Damage records on the disks of nodes: kill them and turn over one byte in each of K records
-    Corrupt(damage::CorruptArgs),
-    /// Cut the end off the journals of nodes: kill them and take away what they have fsynced last
-    TruncateJournal(damage::TruncateArgs),
     /// Start nodes with their data and wait until they are ready
     Start(StartArgs),
     /// Stop, then start
@@ -117,7 +104,7 @@ Certificates and settings are kept. `atoll status` shows how far it is.")]
     Export(export::ExportCommand),
     #[command(subcommand)]
     Fault(fault::FaultCommand),
-    /// Take the faults of all links away; with --all everything that is broken on purpose
+    /// Remove all network faults; with --all, also disk, clock and certificate faults
     Heal(fault::HealArgs),
     /// Judge the history of a load: was anything lost?
     Judge(judge::JudgeArgs),
@@ -223,13 +210,8 @@ pub async fn run(command: TestnetCommand, cluster: Option<&str>, format: Format)
         TestnetCommand::Logs(args) => logs::run(&home, args, format).boxed_local().await,
         TestnetCommand::Kill(args) => begin(Outage::Kill, &home, args, format).boxed_local().await,
         TestnetCommand::Stop(args) => begin(Outage::Stop, &home, args, format).boxed_local().await,
-        TestnetCommand::Wipe(args) => begin(Outage::Wipe, &home, args, format).boxed_local().await,
         TestnetCommand::Pause(args) => {
             begin(Outage::Pause, &home, args, format).boxed_local().await
-        }
-        TestnetCommand::Corrupt(args) => damage::corrupt(&home, args, format).boxed_local().await,
-        TestnetCommand::TruncateJournal(args) => {
-            damage::truncate(&home, args, format).boxed_local().await
         }
         TestnetCommand::Start(args) => start(&home, args, false, format).boxed_local().await,
         TestnetCommand::Restart(args) => start(&home, args, true, format).boxed_local().await,
@@ -296,7 +278,7 @@ async fn start(home: &Home, args: StartArgs, stop_first: bool, format: Format) -
     Ok(())
 }
 
-/// `kill`, `stop`, `wipe` and `pause`.
+/// `kill`, `stop` and `pause`.
 async fn begin(outage: Outage, home: &Home, args: Nodes, format: Format) -> Result<()> {
     let chosen = args.choose(home).await?;
     let _lock = match outage {
@@ -304,10 +286,7 @@ async fn begin(outage: Outage, home: &Home, args: Nodes, format: Format) -> Resu
         Outage::Kill | Outage::Pause => None, // also while somebody waits for nodes to start
     };
     outage.begin(&chosen.nodes, &launcher()?, &mut line).await?;
-    match outage {
-        Outage::Wipe => show::wiped(&chosen, format),
-        Outage::Kill | Outage::Stop | Outage::Pause => chosen.done(outage.word(), format),
-    }
+    chosen.done(outage.word(), format);
     Ok(())
 }
 

@@ -110,7 +110,7 @@ class AgainstATestnet(unittest.TestCase):
         threads = [threading.Thread(target=count) for _ in range(4)]
         for thread in threads:
             thread.start()
-        self.run_atoll("testnet", "fault", "isolate", "n1")
+        self.run_atoll("testnet", "fault", "add", "isolate", "n1")
         self.run_atoll("testnet", "heal")
         for thread in threads:
             thread.join()

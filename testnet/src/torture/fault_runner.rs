@@ -11,14 +11,13 @@ use atoll_wire::FaultList;
 use tokio::time::{Instant, sleep_until};
 
 use super::{
-    fault::{Fault, FaultKind, Harm, names},
-    lists,
+    FaultKind, lists,
     plan::{Plan, Step},
-    well,
+    well::{self, names},
 };
 use crate::{
     event::Event,
-    faults::{self, FaultError},
+    faults::{self, Effect, Fault, FaultError},
     files::FileError,
     node::Node,
     start::{self, Launcher, StartError},
@@ -124,7 +123,7 @@ impl<'a> FaultRunner<'a> {
             }
             if next.is_some_and(|next| next <= now) {
                 let step = coming.next().expect("it was looked at");
-                if step.fault.kind().takes_data() && !self.wait_until_well(end, step).await? {
+                if step.kind.takes_data() && !self.wait_until_well(end, step).await? {
                     continue;
                 }
                 if Instant::now() + step.lasts >= end {
@@ -145,7 +144,7 @@ impl<'a> FaultRunner<'a> {
         let _lock = self.lock().await?;
         stop::resume(&self.nodes, &mut |_| {})?;
         let over = std::mem::take(&mut self.lasting);
-        if !over.iter().all(|fault| fault.kind().is_of_processes()) {
+        if over.iter().any(|fault| fault.effect.is_listed()) {
             self.tell_all().await?; // before anybody is waited for: who is cut off may not become ready
         }
         let mut heard = Vec::new();
@@ -185,9 +184,9 @@ impl<'a> FaultRunner<'a> {
 
     async fn harm(&mut self, step: &Step) -> Result<(), TortureError> {
         let _lock = self.lock().await?;
-        (self.hear)(Said { kind: Some(step.fault.kind()), text: step.to_string() });
+        (self.hear)(Said { kind: Some(step.kind), text: step.to_string() });
         self.lasting.push(step.fault.clone());
-        if let Harm::Outage(outage) = step.fault.harm {
+        if let Effect::Outage(outage) = step.fault.effect {
             let nodes = self.of(&step.fault);
             outage.begin(&nodes, self.launcher, &mut |_| {}).await?;
         } else {
@@ -200,11 +199,11 @@ impl<'a> FaultRunner<'a> {
     async fn heal(&mut self, fault: &Fault) -> Result<(), TortureError> {
         let _lock = self.lock().await?;
         self.lasting.retain(|other| other != fault);
-        let text = if let Harm::Outage(outage) = fault.harm {
+        let text = if let Effect::Outage(outage) = fault.effect {
             // nobody waits: what it means to come up among others that are down is part of the torture
             outage.end(self.testnet, self.launcher, &self.of(fault))?;
             let done = if outage == Outage::Pause { "resumed" } else { "started" };
-            format!("{} {done}", names(&fault.nodes))
+            format!("{} {done}", names(&fault.groups.concat()))
         } else {
             self.tell_all().await?;
             format!("{fault} is over")
@@ -244,8 +243,8 @@ impl<'a> FaultRunner<'a> {
     /// Looks whether everybody does what it should.
     async fn look_after_all(&mut self) -> Result<(), TortureError> {
         let is_out = |node: &Node| {
-            let mut lasting = self.lasting.iter().filter(|fault| fault.nodes.contains(&node.id));
-            lasting.any(|fault| fault.kind().is_of_processes())
+            let mut lasting = self.lasting.iter().filter(|fault| fault.names(node.id));
+            lasting.any(|fault| !fault.effect.is_listed())
         };
         let mut gone = Vec::new();
         for node in self.nodes.iter().filter(|node| !is_out(node)) {
@@ -264,7 +263,7 @@ impl<'a> FaultRunner<'a> {
     }
 
     fn of(&self, fault: &Fault) -> Vec<Node> {
-        self.nodes.iter().filter(|node| fault.nodes.contains(&node.id)).cloned().collect()
+        self.nodes.iter().filter(|node| fault.names(node.id)).cloned().collect()
     }
 
     /// For one deed: somebody may want to look after the testnet meanwhile.
@@ -276,8 +275,8 @@ impl<'a> FaultRunner<'a> {
 impl Step {
     /// Whether it disturbs nothing that lasts.
     fn may_begin_beside(&self, lasting: &[(Instant, &Step)]) -> bool {
-        let meets = |(_, other): &(Instant, &Step)| other.fault.meets(&self.fault);
-        !lasting.iter().any(meets) && (!self.fault.kind().takes_data() || lasting.is_empty())
+        let meets = |(_, other): &(Instant, &Step)| other.fault.overlaps(&self.fault);
+        !lasting.iter().any(meets) && (!self.kind.takes_data() || lasting.is_empty())
     }
 }
 

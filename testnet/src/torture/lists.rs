@@ -3,51 +3,29 @@
 //! Links are broken where datagrams leave: who is cut off both ways is told so on both sides.
 
 use atoll_ring::NodeId;
-use atoll_wire::{
-    FaultList,
-    faults::{LinkFault, SeededRng},
-};
+use atoll_wire::{FaultList, faults::LinkFault};
 
-use super::fault::{Fault, Harm};
+use crate::faults::{Effect, Fault, links::Named};
 
 /// Puts what is going on into the list of a node, in place of what was before. Links that others have broken stay
 /// so; a node has one disk and one clock, and they are the torture's.
 pub(super) fn put(list: &mut FaultList, me: NodeId, all: &[NodeId], lasting: &[Fault]) {
     list.links.retain(|link| link.name != NAME);
     (list.free_bytes, list.disk, list.clock) = (None, None, None);
-    lasting.iter().for_each(|fault| add(list, fault, me, all));
+    let nodes: Vec<Named> = all.iter().map(|node| (*node, String::new())).collect();
+    for fault in lasting {
+        if let (Effect::Node(effect), true) = (fault.effect, fault.names(me)) {
+            effect.put(list, None);
+        }
+        // Planning fails only on a testnet of one node, which has no links.
+        let rules = fault.plan(&nodes, None).ok().and_then(|mut plan| plan.rules.remove(&me));
+        let renamed = |rule| LinkFault { name: NAME.to_owned(), ..rule };
+        list.links.extend(rules.into_iter().flatten().map(renamed));
+    }
 }
 
 /// Whose faults these are.
 const NAME: &str = "torture";
-
-/// Adds to the list of a node what one fault means for it.
-fn add(list: &mut FaultList, Fault { nodes, harm }: &Fault, me: NodeId, all: &[NodeId]) {
-    let link = |peer: &NodeId| LinkFault::to(*peer, NAME);
-    let to_others = all.iter().filter(|other| **other != me).map(link);
-    match harm {
-        Harm::Partition { others, oneway } => {
-            let beyond = match (nodes.contains(&me), others.contains(&me)) {
-                (true, _) => others.as_slice(),
-                (false, true) if !oneway => nodes,
-                (false, true | false) => &[],
-            };
-            list.links.extend(beyond.iter().map(|peer| LinkFault { cut: true, ..link(peer) }));
-        }
-        _ if !nodes.contains(&me) => {}
-        Harm::Slow { delay_ms, jitter_ms } => {
-            let (delay_ms, jitter_ms) = (Some(*delay_ms), Some(*jitter_ms));
-            list.links.extend(to_others.map(|link| LinkFault { delay_ms, jitter_ms, ..link }));
-        }
-        Harm::Flaky { millionths } => {
-            let chance = SeededRng::of_million(*millionths);
-            let (drop, duplicate, reorder) = (chance, chance, chance);
-            list.links.extend(to_others.map(|link| LinkFault { drop, duplicate, reorder, ..link }));
-        }
-        Harm::Node(fault) => fault.put(list, None),
-        Harm::Outage(_) => {}
-    }
-}
 
 #[cfg(test)]
 mod tests {
@@ -55,6 +33,7 @@ mod tests {
 
     use super::*;
     use crate::{
+        faults::{Direction, LinkEffect},
         stop::Outage,
         torture::{FaultKind, Plan},
     };
@@ -77,15 +56,15 @@ mod tests {
     /// A partition is told to both sides, a one-way one to the side that is not heard; two at a time stand side by side.
     #[test]
     fn links_are_cut_where_datagrams_leave() {
-        let isolated = |node: u32, oneway| {
-            let others = nodes((1..=3).filter(|other| *other != node));
-            Fault { nodes: nodes([node]), harm: Harm::Partition { others, oneway } }
+        let isolated = |node: u32, oneway: bool| Fault {
+            direction: oneway.then_some(Direction::Out),
+            ..Fault::new(Effect::Link(LinkEffect::Isolate), nodes([node]))
         };
         assert_eq!(cuts(&[isolated(1, false)]), [(1, 2), (1, 3), (2, 1), (3, 1)]);
         assert_eq!(cuts(&[isolated(2, true)]), [(2, 1), (2, 3)]);
         let both = [isolated(1, true), isolated(2, true)];
         assert_eq!(cuts(&both), [(1, 2), (1, 3), (2, 1), (2, 3)]);
-        let killed = Fault { nodes: nodes([1]), harm: Harm::Outage(Outage::Kill) };
+        let killed = Fault::new(Effect::Outage(Outage::Kill), nodes([1]));
         assert_eq!(cuts(&[killed]), []);
     }
 
@@ -108,7 +87,7 @@ mod tests {
                     assert_eq!(list, before, "{step}");
                 }
                 // what is not done to processes does something, and what is does nothing else
-                assert_eq!(is_told, !step.fault.kind().is_of_processes(), "{step}");
+                assert_eq!(is_told, !step.kind.is_of_processes(), "{step}");
             }
         }
     }

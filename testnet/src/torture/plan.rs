@@ -8,9 +8,13 @@ use std::{fmt, time::Duration};
 
 use atoll_ring::NodeId;
 use atoll_transport::rng::SeededRng;
+use atoll_wire::faults::SeededRng as Probability;
 
-use super::fault::{Fault, FaultKind, Harm};
-use crate::{faults::NodeFault, stop::Outage};
+use super::FaultKind;
+use crate::{
+    faults::{Direction, Effect, Fault, LinkEffect, NodeFault},
+    stop::Outage,
+};
 
 /// What goes wrong in the course of a torture.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,13 +30,15 @@ pub struct Step {
     pub at: Duration,
     /// Until it is undone.
     pub lasts: Duration,
-    /// What.
+    /// The kind that was drawn.
+    pub kind: FaultKind,
+    /// The fault. Steps that overlap in time share no node.
     pub fault: Fault,
 }
 
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} for {:.1} s", self.fault, self.lasts.as_secs_f64())
+        write!(f, "{} for {:.1}s", self.fault, self.lasts.as_secs_f64())
     }
 }
 
@@ -97,9 +103,9 @@ impl Drawing<'_> {
             if kind == FaultKind::Wipe {
                 self.next_wipe = until + ms(BETWEEN_WIPES);
             }
-            self.lasting.push((until, fault.nodes.clone()));
+            self.lasting.push((until, fault.groups.concat()));
             let (at, lasts) = (Duration::from_millis(self.now), Duration::from_millis(lasts));
-            return Some(Step { at, lasts, fault });
+            return Some(Step { at, lasts, kind, fault });
         }
     }
 
@@ -124,7 +130,7 @@ impl Drawing<'_> {
     /// Whom it befalls: mostly one, now and then several, a majority, or all who are left.
     fn fault(&mut self, kind: FaultKind) -> Option<Fault> {
         let wanted = match (kind, self.chance.below(20)) {
-            (FaultKind::Wipe | FaultKind::Isolate | FaultKind::Disk | FaultKind::Clock, _) => 1,
+            (FaultKind::Wipe | FaultKind::Isolate | FaultKind::DiskFull | FaultKind::Clock, _) => 1,
             (FaultKind::Partition, _) => self.chance.between(2, 3) as usize,
             (_, 0..=12) => 1,
             (_, 13..=16) => 2,
@@ -136,35 +142,39 @@ impl Drawing<'_> {
             return None;
         }
         let chance = &mut self.chance;
-        let harm = match kind {
-            FaultKind::Kill => Harm::Outage(Outage::Kill),
-            FaultKind::Pause => Harm::Outage(Outage::Pause),
-            FaultKind::Restart => Harm::Outage(Outage::Stop),
-            FaultKind::Wipe => Harm::Outage(Outage::Wipe),
+        let mut direction = None;
+        let effect = match kind {
+            FaultKind::Kill => Effect::Outage(Outage::Kill),
+            FaultKind::Pause => Effect::Outage(Outage::Pause),
+            FaultKind::Stop => Effect::Outage(Outage::Stop),
+            FaultKind::Wipe => Effect::Outage(Outage::Wipe),
             FaultKind::Partition if nodes.len() < 2 => return None, // that would be an isolation
             FaultKind::Partition | FaultKind::Isolate => {
-                let others = self.nodes.iter().filter(|node| !nodes.contains(node));
-                let others: Vec<NodeId> = others.copied().collect();
-                let oneway = chance.happens(300);
-                if others.is_empty() {
-                    return None;
+                direction = chance.happens(300).then_some(Direction::Out);
+                match nodes.len() {
+                    count if count == self.nodes.len() => return None,
+                    1 => Effect::Link(LinkEffect::Isolate),
+                    _ => Effect::Link(LinkEffect::Partition),
                 }
-                Harm::Partition { others, oneway }
             }
             FaultKind::Slow => {
+                direction = Some(Direction::Out);
                 let delay_ms = chance.of(&[5, 40, 40, 150, 400]);
-                Harm::Slow { delay_ms, jitter_ms: delay_ms / chance.of(&[1, 2, 4]) }
+                let jitter_ms = delay_ms / chance.of(&[1, 2, 4]);
+                Effect::Link(LinkEffect::Slow { delay_ms, jitter_ms })
             }
             FaultKind::Flaky => {
-                Harm::Flaky { millionths: chance.of(&[10_000, 50_000, 50_000, 200_000]) }
+                direction = Some(Direction::Out);
+                let millionths = chance.of(&[10_000, 50_000, 50_000, 200_000]);
+                Effect::Link(LinkEffect::Flaky(Probability::of_million(millionths)?))
             }
-            FaultKind::Disk => Harm::Node(NodeFault::Free(0)),
-            FaultKind::SlowDisk => Harm::Node(NodeFault::SlowDisk(chance.of(&[20, 100, 400]))),
+            FaultKind::DiskFull => Effect::Node(NodeFault::Free(0)),
+            FaultKind::DiskSlow => Effect::Node(NodeFault::SlowDisk(chance.of(&[20, 100, 400]))),
             FaultKind::Clock => {
-                Harm::Node(NodeFault::Clock(chance.of(&[-HOUR_MS, -300, 300, HOUR_MS])))
+                Effect::Node(NodeFault::Clock(chance.of(&[-HOUR_MS, -300, 300, HOUR_MS])))
             }
         };
-        Some(Fault { nodes, harm })
+        Some(Fault { effect, groups: vec![nodes], direction })
     }
 
     /// So many nodes to which nothing is being done, or as many as there are.
@@ -226,18 +236,18 @@ mod tests {
             steps.collect::<String>()
         };
         let first = "\
-4.513s flaky n1 n4 5 % for 6.3 s
-10.169s restart n3 for 1.2 s
-13.546s kill n1 n4 n5 for 11.2 s
-24.716s wipe n5 for 4.3 s
-28.683s partition n1 n2 from n3 n4 n5 for 0.3 s
+4.513s flaky n1,n4 5% out for 6.3s
+10.169s stop n3 for 1.2s
+13.546s kill n1,n4,n5 for 11.2s
+24.716s wipe n5 for 4.3s
+28.683s partition n1,n2 for 0.3s
 ";
         assert_eq!(told(7, 30), first);
         let sum = |sum: u64, byte: u8| sum.wrapping_mul(31).wrapping_add(byte.into());
         let all: String = (0..50).map(|seed| told(seed, 600)).collect();
         assert_eq!(
             (all.lines().count(), all.bytes().fold(0, sum)),
-            (7912, 5_620_338_709_179_238_394)
+            (7912, 15_737_820_402_939_262_497)
         );
     }
 
@@ -251,19 +261,18 @@ mod tests {
             let plan = Plan::draw(seed, length, &nodes(count), &FaultKind::ALL);
             let until = |step: &Step| step.at + step.lasts;
             for (index, step) in plan.steps.iter().enumerate() {
-                seen.insert(step.fault.kind());
+                seen.insert(step.kind);
                 assert!(until(step) <= length, "seed {seed}: {step}");
                 let before = &plan.steps[..index];
                 assert!(before.iter().all(|other| other.at <= step.at), "seed {seed}: {step}");
                 let lasting: Vec<&Step> =
                     before.iter().filter(|other| until(other) > step.at).collect();
                 assert!(lasting.len() < AT_ONCE_MAX, "seed {seed}: {step}");
-                let meets = |other: &&Step| other.fault.meets(&step.fault);
+                let meets = |other: &&Step| other.fault.overlaps(&step.fault);
                 assert!(!lasting.iter().any(meets), "seed {seed}: {step}");
-                if step.fault.kind() == FaultKind::Wipe {
+                if step.kind == FaultKind::Wipe {
                     assert!(lasting.is_empty(), "seed {seed}: {step}");
-                    let mut wipes =
-                        before.iter().filter(|other| other.fault.kind() == FaultKind::Wipe);
+                    let mut wipes = before.iter().filter(|other| other.kind == FaultKind::Wipe);
                     let apart = |wipe: &Step| until(wipe) + BETWEEN_WIPES <= step.at;
                     assert!(wipes.all(apart), "seed {seed}: {step}");
                 }
@@ -278,7 +287,7 @@ mod tests {
         for kind in FaultKind::ALL {
             let plan = Plan::draw(3, Duration::from_secs(400), &nodes(5), &[kind]);
             assert!(!plan.steps.is_empty(), "{}", kind.word());
-            assert!(plan.steps.iter().all(|step| step.fault.kind() == kind));
+            assert!(plan.steps.iter().all(|step| step.kind == kind));
             assert_eq!(kind.word().parse(), Ok(kind));
         }
         assert!(Plan::draw(3, Duration::from_secs(400), &nodes(3), &[]).steps.is_empty());

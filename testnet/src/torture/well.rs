@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use atoll_client::{NodeId, NodeStatus};
 
-use super::fault::names;
 use crate::{
     files::FileError,
     pid_file::Condition,
@@ -44,6 +43,11 @@ fn amiss_with(status: &NodeStatus, calm_since: Duration) -> Option<String> {
     let has_compared = Duration::from_millis(status.compared_ms_ago) < calm_since;
     unsettled(status)
         .or_else(|| (!has_compared).then(|| "has not compared everything since".into()))
+}
+
+/// Joins node names with spaces.
+pub(super) fn names(nodes: &[NodeId]) -> String {
+    nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(" ")
 }
 
 /// Nobody can be asked, or not about its process.

@@ -21,7 +21,7 @@ use crate::{
     exit::{Exit, Failed},
     output::Format,
     request::QuorumFlags,
-    testnet::meanwhile::{Deeds, Interrupt, Said},
+    testnet::meanwhile::{Interrupt, RunFaults, TimedFault},
 };
 
 /// What to run.
@@ -95,7 +95,7 @@ pub struct RunArgs {
     through: ThroughWhom,
     /// Do something to the testnet meanwhile, such as: at 20s partition n1,n2 n3,n4,n5 for 10s; can be given several times
     #[arg(long = "fault", value_name = "WHEN WHAT")]
-    faults: Vec<Said>,
+    faults: Vec<TimedFault>,
     /// Write down what was asked and heard, in a new file; `atoll testnet judge FILE` judges it
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
@@ -193,8 +193,8 @@ In a strong bucket the owners agree on each change. There are no levels to choos
 insists on the revision that it has read: if another client was faster it writes nothing, and counts as a
 conflict and not as a failure.
 
---fault does to the testnet what `atoll testnet` can do: kill, stop, pause, restart, wipe, and all of
-`atoll testnet fault`. Times count from the beginning of the measured time. Afterwards everything is as
+--fault takes `at TIME` followed by any fault that is listed in
+`atoll testnet fault add --help`. Times count from the beginning of the measured time. Afterwards everything is as
 before, also if the run is interrupted.
 
 Exit codes: 0 measured, 1 nothing succeeded, 2 refused, 4 cannot connect, 5 a part of it failed as a whole
@@ -214,7 +214,7 @@ pub async fn run(args: RunArgs, cluster: Option<&str>, format: Format) -> Result
         true => (atoll_bench::run(&run, &profile, interrupt()).await, Ok(())),
         false => {
             let interrupt = Interrupt::expect()?; // whoever ends us otherwise would leave a broken testnet
-            let deeds = Deeds::prepare(cluster, &said).await?;
+            let deeds = RunFaults::prepare(cluster, &said).await?;
             let due = async |index, edge| deeds.due(index, edge).await;
             let ran = run_with_faults(&run, &profile, interrupt.comes(), deeds.plan(), due).await;
             (ran, deeds.undo().await)

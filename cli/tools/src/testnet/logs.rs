@@ -49,7 +49,8 @@ pub struct LogsArgs {
 /// Runs the command.
 pub async fn run(home: &Home, args: LogsArgs, format: Format) -> Result<()> {
     let testnet = args.testnet.open(home)?;
-    let nodes = which::choose_words(&testnet, args.nodes).await?;
+    let selectors = Selectors(args.nodes.into_iter().flat_map(|Selectors(all)| all).collect());
+    let nodes = which::choose_groups(&testnet, vec![selectors], None, None).await?.concat();
     let several = nodes.len() > 1;
     let mut logs = Logs::of(&nodes);
     let mut lines = logs.read()?;

@@ -75,7 +75,7 @@ fn processes(testnet: &Testnet) -> Result<(usize, usize)> {
     Ok((running, paused))
 }
 
-/// What to do after `atoll testnet wipe`.
+/// What to do after `atoll testnet fault add wipe`.
 pub fn wiped(chosen: &Chosen, format: Format) {
     let name = chosen.testnet.name();
     let next = format!("atoll testnet restart {} --name {name}", chosen.names());

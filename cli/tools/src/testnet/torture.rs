@@ -62,7 +62,7 @@ pub struct TortureArgs {
     #[arg(long, value_name = "NUMBER")]
     seed: Option<u64>,
 
-    /// What may go wrong: kill, pause, restart, wipe, partition, isolate, slow, flaky, disk (full), slow-disk, clock; or none
+    /// What may go wrong: kill, pause, stop, wipe, partition, isolate, slow, flaky, disk-full, disk-slow, clock; or none
     /// [default: all of it]
     #[arg(long, value_name = "KIND,...", value_delimiter = ',', default_value = "all")]
     faults: Vec<Wanted>,
@@ -238,7 +238,7 @@ impl Ground {
                 let (name, kind) = (self.testnet.name(), kind.word());
                 let what = format!("the nodes of {name} take no faults such as {kind}");
                 Err(Failed::refused(what).hint(
-                    "--faults kill,pause,restart,wipe; or a testnet of `testnet up --allow-faults`",
+                    "--faults kill,pause,stop,wipe; or a testnet of `testnet up --allow-faults`",
                 ))
             }
         }

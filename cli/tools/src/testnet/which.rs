@@ -63,12 +63,17 @@ pub struct Chosen {
     pub seed: Option<u64>,
 }
 
-/// The nodes that these words mean in the default bucket; every node if there are none.
-pub async fn choose_words(testnet: &Testnet, words: Vec<Selectors>) -> Result<Vec<Node>> {
-    let words = words.into_iter().flat_map(|Selectors(words)| words).collect();
-    let selection = Selection { words, random: None };
-    let owners = owners(testnet, &selection, None).await?;
-    selection.choose(testnet, &owners).map_err(failed_select)
+/// Resolves each group of selectors to nodes. An empty group selects every node.
+pub async fn choose_groups(
+    testnet: &Testnet,
+    groups: Vec<Selectors>,
+    random: Option<SeededRng>,
+    bucket: Option<&str>,
+) -> Result<Vec<Vec<Node>>> {
+    let words = groups.iter().flat_map(|Selectors(words)| words.clone()).collect();
+    let owners = owners(testnet, &Selection { words, random }, bucket).await?;
+    let choose = |Selectors(words)| Selection { words, random }.choose(testnet, &owners);
+    groups.into_iter().map(choose).collect::<Result<_, _>>().map_err(failed_select)
 }
 
 impl Nodes {
@@ -82,39 +87,14 @@ impl Nodes {
             return Err(Failed::refused(what).hint("add --random, or leave it out"));
         }
         let testnet = self.testnet.open(home)?;
-        let seed = self.which.random.map(|_| self.drawn());
-        self.which.choose(testnet, seed, self.bucket.as_deref()).await
-    }
-
-    /// The same for a command that leaves something else to chance, too: there is always a seed.
-    ///
-    /// # Errors
-    /// Nobody is meant.
-    pub async fn choose_with_seed(self, home: &Home) -> Result<(Chosen, u64)> {
-        let testnet = self.testnet.open(home)?;
-        let seed = self.drawn();
-        Ok((self.which.choose(testnet, Some(seed), self.bucket.as_deref()).await?, seed))
-    }
-
-    fn drawn(&self) -> u64 {
-        // short enough to be typed again
-        self.seed.unwrap_or_else(|| rand::random::<u32>().into())
-    }
-}
-
-impl Which {
-    async fn choose(
-        self,
-        testnet: Testnet,
-        seed: Option<u64>,
-        bucket: Option<&str>,
-    ) -> Result<Chosen> {
-        let random = self.random.zip(seed).map(|(count, seed)| SeededRng { count, seed });
-        let words: Vec<_> = self.words.into_iter().flat_map(|Selectors(words)| words).collect();
+        // A random seed is short enough to be typed again.
+        let draw = || u64::from(rand::random::<u32>());
+        let seed = self.which.random.map(|_| self.seed.unwrap_or_else(draw));
+        let random = self.which.random.zip(seed).map(|(count, seed)| SeededRng { count, seed });
+        let words: Vec<_> = self.which.words.into_iter().flat_map(|Selectors(all)| all).collect();
         let are_names = words.iter().all(|word| matches!(word, Selector::Node(_)));
-        let selection = Selection { words, random };
-        let owners = owners(&testnet, &selection, bucket).await?;
-        let nodes = selection.choose(&testnet, &owners).map_err(failed_select)?;
+        let (groups, bucket) = (vec![Selectors(words)], self.bucket.as_deref());
+        let nodes = choose_groups(&testnet, groups, random, bucket).await?.concat();
         let chosen = Chosen { testnet, nodes, seed };
         match seed {
             Some(seed) => eprintln!("chosen with --seed {seed}: {}", chosen.names()),
@@ -199,7 +179,8 @@ fn failed_select(error: SelectError) -> Failed {
     }
 }
 
-fn count(text: &str) -> Result<usize, String> {
+/// Parses the value of `--random`.
+pub fn count(text: &str) -> Result<usize, String> {
     match text.parse() {
         Ok(count) if count > 0 => Ok(count),
         Ok(_) => Err("at least one".into()),

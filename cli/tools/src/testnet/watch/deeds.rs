@@ -1,12 +1,12 @@
 //! What a key does to the selected node: what `testnet kill`, `pause`, `resume`, `start`,
-//! `fault isolate` and `heal` do, told in one line.
+//! `fault add isolate` and `heal` do, told in one line.
 
 use std::future::pending;
 
 use atoll_client::NodeId;
 use atoll_testnet::{
-    Condition, Event, FaultError, LinkWish, Node, Outage, Testnet,
-    faults::{self, links},
+    Condition, Event, FaultError, Node, Outage, Testnet,
+    faults::{self, Effect, Fault, LinkEffect, links},
     start, stop,
 };
 use atoll_wire::FaultList;
@@ -81,10 +81,10 @@ async fn perform(deed: Deed, testnet: &Testnet, node: NodeId) -> Result<String> 
     })
 }
 
-/// Cuts a node off as `fault isolate` does, but leaves earlier cuts: who cuts one node after the other wants both.
+/// Cuts a node off as `fault add isolate` does, but leaves earlier cuts: who cuts one node after the other wants both.
 async fn cut(testnet: &Testnet, node: &Node) -> Result<String> {
     let known = testnet.nodes().into_iter().map(|node| (node.id, node.zone));
-    let plan = LinkWish::Isolate(node.id, None)
+    let plan = Fault::new(Effect::Link(LinkEffect::Isolate), vec![node.id])
         .plan(&known.collect::<Vec<links::Named>>(), None)
         .map_err(FaultError::from)?;
     let _lock = lock(testnet).await?;

@@ -1,0 +1,212 @@
+//! Applies a fault to a testnet, for `testnet fault add` and `bench run --fault`.
+//!
+//! [`FaultSpec::resolve`] validates a fault without changing anything, so that a benchmark can
+//! reject it before the load starts. [`Injection::begin`] applies it, and its schedule counts from
+//! that moment.
+
+use std::future::pending;
+
+use atoll_testnet::{
+    Event, FaultError, Node, Outage, SeededRng, State, Testnet, certificates,
+    faults::{self, Effect, Fault, LinkEffect, Schedule, links},
+    start, stop,
+};
+use atoll_wire::{FaultList, faults::When};
+use clap::Args;
+
+use super::{now_ms, table};
+use crate::{
+    exit::{Failed, Result},
+    output::Format,
+    testnet::{
+        damage, launcher, lock,
+        messages::line,
+        show,
+        which::{self, Chosen},
+    },
+};
+
+/// A fault as it is given on the command line.
+#[derive(Args, Clone, Debug)]
+pub struct FaultSpec {
+    /// The fault and its arguments; see below
+    #[arg(value_name = "FAULT", required = true)]
+    words: Vec<String>,
+
+    /// Apply the fault to only COUNT of NODES, chosen at random [default: 1]
+    #[arg(long, value_name = "COUNT", num_args = 0..=1, default_missing_value = "1", value_parser = which::count)]
+    random: Option<usize>,
+
+    /// Seed for --random, corrupt, lossy links, and the node order of half, minority, bridge and ring
+    #[arg(long, value_name = "NUMBER")]
+    seed: Option<u32>,
+
+    /// The bucket of the key in owners-of:KEY [default: default]
+    #[arg(long, value_name = "NAME")]
+    bucket: Option<String>,
+}
+
+/// A validated fault whose nodes have been resolved.
+pub struct Injection {
+    /// The fault.
+    pub fault: Fault,
+    /// Its duration and repetition, if it has any.
+    pub schedule: Option<Schedule>,
+    /// The testnet, the nodes that the fault names, and the seed.
+    target: Chosen,
+}
+
+impl FaultSpec {
+    /// Parses the fault and checks that it fits the testnet.
+    pub async fn resolve(&self, testnet: Testnet) -> Result<Injection> {
+        let words: Vec<&str> = self.words.iter().map(String::as_str).collect();
+        let invalid = |error| Failed::refused(error).hint("atoll testnet fault add --help");
+        let (Fault { effect, groups, direction }, schedule) =
+            faults::parse(&words).map_err(invalid)?;
+        if self.random.is_some() && groups.len() != 1 {
+            return Err(invalid("--random needs exactly one group of nodes".into()));
+        }
+        let needs_seed = self.random.is_some() || matches!(effect, Effect::Corrupt(_));
+        if self.seed.is_some() && !needs_seed && !matches!(effect, Effect::Link(_)) {
+            let message = format!("--seed has no effect on `{}`", effect.name());
+            return Err(Failed::refused(message).hint("add --random, or leave it out"));
+        }
+        let seed = self.seed.or_else(|| needs_seed.then(rand::random)).map(u64::from);
+        let random = self.random.zip(seed).map(|(count, seed)| SeededRng { count, seed });
+        let groups = which::choose_groups(&testnet, groups, random, self.bucket.as_deref()).await?;
+        let ids = |group: &Vec<Node>| group.iter().map(|node| node.id).collect();
+        let fault = Fault { effect, groups: groups.iter().map(ids).collect(), direction };
+        if let (true, Some(seed)) = (needs_seed, seed) {
+            eprintln!("chosen with --seed {seed}: {fault}");
+        }
+        let target = Chosen { testnet, nodes: groups.concat(), seed };
+        let injection = Injection { fault, schedule, target };
+        injection.check().await?;
+        Ok(injection)
+    }
+}
+
+impl Injection {
+    /// Checks the preconditions of the fault.
+    async fn check(&self) -> Result<()> {
+        let Chosen { testnet, nodes, .. } = &self.target;
+        match self.fault.effect {
+            Effect::ExpireCertificate if !testnet.spec().allow_faults => {
+                let (testnet, node) = (testnet.name().to_owned(), nodes[0].id);
+                return Err(FaultError::NotAllowed { testnet, node }.into());
+            }
+            // Wide-area latencies slow down the start of a cluster, so they are added after it.
+            Effect::Link(LinkEffect::Wan3) => {
+                let reports = atoll_testnet::status(testnet).await?;
+                if let Some(report) = reports.iter().find(|report| report.state != State::Ready) {
+                    let (node, state) = (report.node.id, report.state.word());
+                    let message =
+                        format!("wan3 needs all nodes to be ready, but {node} is {state}");
+                    return Err(Failed::refused(message).hint("atoll testnet up"));
+                }
+            }
+            _ => {}
+        }
+        self.link_plan(None).map(drop)
+    }
+
+    /// Applies the fault. Reports progress and the result only if a format is given.
+    pub async fn begin(&self, format: Option<Format>) -> Result<()> {
+        let Chosen { testnet, nodes, seed } = &self.target;
+        let mut launcher = launcher()?;
+        let mut report = |event: Event| {
+            if format.is_some() {
+                line(event);
+            }
+        };
+        let _lock = lock(testnet).await?;
+        let effect = self.fault.effect;
+        match effect {
+            Effect::Link(_) | Effect::Node(_) => return self.update_lists(format).await,
+            Effect::Corrupt(records) => {
+                stop::kill_running(nodes, &mut report).await?;
+                return damage::corrupt(&self.target, records, seed.unwrap_or_default(), format);
+            }
+            Effect::TruncateJournal(bytes) => {
+                stop::kill_running(nodes, &mut report).await?;
+                return damage::truncate(&self.target, bytes, format);
+            }
+            Effect::Outage(outage) => outage.begin(nodes, &launcher, &mut report).await?,
+            Effect::ExpireCertificate => certificates::expire(testnet, nodes, &mut report).await?,
+            Effect::Restart | Effect::FailWrite(_) | Effect::FailSync(_) => {
+                if let Effect::FailWrite(number) | Effect::FailSync(number) = effect {
+                    let option = format!("--{}={number}", effect.name());
+                    launcher.node_arguments = vec!["--allow-faults".into(), option];
+                }
+                Outage::Stop.begin(nodes, &launcher, &mut report).await?;
+                match format {
+                    // A benchmark does not wait: it measures how the nodes come back.
+                    None => start::begin(testnet, &launcher, nodes)?,
+                    Some(_) => {
+                        start::start(testnet, &launcher, nodes.clone(), pending(), &mut report)
+                            .await?;
+                    }
+                }
+            }
+        }
+        match (format, effect) {
+            (Some(format), Effect::Outage(Outage::Wipe)) => show::wiped(&self.target, format),
+            (Some(format), _) => self.target.done(effect.name(), format),
+            (None, _) => {}
+        }
+        Ok(())
+    }
+
+    /// Ends the fault, unless the nodes end it on their own. The testnet's lock must be held.
+    pub async fn end(&self) -> Result<()> {
+        let Chosen { testnet, nodes, .. } = &self.target;
+        match self.fault.effect {
+            Effect::Outage(outage) => outage.end(testnet, &launcher()?, nodes)?,
+            Effect::Corrupt(_) | Effect::TruncateJournal(_) => {
+                start::begin(testnet, &launcher()?, nodes)?;
+            }
+            Effect::ExpireCertificate => certificates::renew(testnet, nodes, &mut |_| {}).await?,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Adds a link, disk or clock fault to the fault lists of the nodes.
+    async fn update_lists(&self, format: Option<Format>) -> Result<()> {
+        let Chosen { testnet, nodes, seed } = &self.target;
+        let now_ms = now_ms();
+        let when = self.schedule.map(|schedule| schedule.starting_at(now_ms));
+        let (name, plan, updated) = if let Effect::Node(fault) = self.fault.effect {
+            let updated = faults::change(testnet, nodes, |_, list| fault.put(list, when)).await?;
+            let (name, details) = fault.says();
+            (format!("{name}: {details}"), None, updated)
+        } else {
+            let plan = self.link_plan(when)?;
+            let edit = |node, list: &mut FaultList| {
+                plan.apply(node, list, now_ms);
+                list.seed = seed.and_then(|seed| seed.try_into().ok()).unwrap_or(list.seed);
+            };
+            let updated = faults::change(testnet, &testnet.nodes(), edit).await?;
+            (self.fault.effect.name().to_owned(), Some(plan), updated)
+        };
+        if let Some(format) = format {
+            table::broken(testnet, name, plan.as_ref(), when, &updated, format);
+        }
+        Ok(())
+    }
+
+    /// Computes the link rules. For a shape, a seed shuffles the order of the nodes.
+    fn link_plan(&self, when: Option<When>) -> Result<links::Plan> {
+        let nodes = self.target.testnet.nodes().into_iter();
+        let mut nodes: Vec<links::Named> = nodes.map(|node| (node.id, node.zone)).collect();
+        if let (Effect::Link(LinkEffect::Shape(_)), Some(seed)) =
+            (self.fault.effect, self.target.seed)
+        {
+            let mut rng = atoll_transport::rng::SeededRng::of_seed(seed);
+            for index in (1..nodes.len()).rev() {
+                nodes.swap(index, usize::try_from(rng.below(index as u64 + 1)).unwrap_or(0));
+            }
+        }
+        Ok(self.fault.plan(&nodes, when).map_err(FaultError::from)?)
+    }
+}

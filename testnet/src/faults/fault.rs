@@ -1,0 +1,205 @@
+//! The description of a fault, shared by `testnet fault add`, `bench run --fault` and torture.
+
+use std::{fmt, num::NonZeroU64, time::Duration};
+
+use atoll_ring::NodeId;
+use atoll_wire::faults::{SeededRng, When};
+
+use super::{NodeFault, links::Shape};
+use crate::stop::Outage;
+
+/// A fault and the nodes that it applies to.
+///
+/// A parsed fault names its groups by [`Selectors`](crate::Selectors); once they are resolved
+/// against a testnet, each group is a list of nodes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Fault<Group = Vec<NodeId>> {
+    /// What the fault does.
+    pub effect: Effect,
+    /// The affected nodes. Only link faults can have no group or more than one.
+    pub groups: Vec<Group>,
+    /// Restricts a link fault to one direction, as seen from the first group.
+    pub direction: Option<Direction>,
+}
+
+/// The action that a fault performs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Effect {
+    /// Kills, stops, pauses or wipes the nodes.
+    Outage(Outage),
+    /// Stops the nodes and starts them again.
+    Restart,
+    /// Restarts the nodes so that the given storage write and all later ones fail.
+    FailWrite(NonZeroU64),
+    /// Restarts the nodes so that the given fsync and all later ones fail.
+    FailSync(NonZeroU64),
+    /// Kills the nodes and flips one byte in this many records of each.
+    Corrupt(usize),
+    /// Kills the nodes and removes this many bytes from the end of each journal.
+    TruncateJournal(u64),
+    /// Lets the certificates of the nodes expire.
+    ExpireCertificate,
+    /// Changes the disk or the clock of the nodes.
+    Node(NodeFault),
+    /// Changes the traffic between nodes.
+    Link(LinkEffect),
+}
+
+/// The effect of a fault on the links between nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LinkEffect {
+    /// Cuts the links between the groups. Nodes that are in no group form one more group.
+    Partition,
+    /// Cuts the links between one group and all other nodes.
+    Isolate,
+    /// Cuts the links in a predefined pattern.
+    Shape(Shape),
+    /// Delays datagrams.
+    Slow {
+        /// The mean delay.
+        delay_ms: u32,
+        /// The maximum deviation from the mean.
+        jitter_ms: u32,
+    },
+    /// Drops, duplicates and reorders datagrams, each with this probability.
+    Flaky(SeededRng),
+    /// Drops datagrams with this probability.
+    Drop(SeededRng),
+    /// Duplicates datagrams with this probability.
+    Duplicate(SeededRng),
+    /// Reorders datagrams with this probability.
+    Reorder(SeededRng),
+    /// Limits the bandwidth to this many bits per second.
+    Rate(u64),
+    /// Adds the latencies of three regions.
+    Wan3,
+}
+
+/// A direction of traffic, as seen from a group of nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Direction {
+    /// Traffic sent to the group.
+    In,
+    /// Traffic sent by the group.
+    Out,
+}
+
+/// The duration and repetition of a fault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Schedule {
+    /// How long the fault lasts.
+    pub duration: Duration,
+    /// The time from one start of the fault to the next, if it repeats.
+    pub period: Option<Duration>,
+}
+
+impl Schedule {
+    /// Returns the schedule in absolute times, for a fault that starts at `now_ms`.
+    #[must_use]
+    pub fn starting_at(self, now_ms: u64) -> When {
+        let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let until_ms = Some(now_ms.saturating_add(ms(self.duration)));
+        When { from_ms: now_ms, until_ms, every_ms: self.period.map(ms) }
+    }
+}
+
+impl Effect {
+    /// Returns the keyword of this effect in the [grammar](super::GRAMMAR).
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Effect::Outage(outage) => outage.word(),
+            Effect::Restart => "restart",
+            Effect::FailWrite(_) => "fail-write",
+            Effect::FailSync(_) => "fail-sync",
+            Effect::Corrupt(_) => "corrupt",
+            Effect::TruncateJournal(_) => "truncate-journal",
+            Effect::ExpireCertificate => "expire-cert",
+            Effect::Node(NodeFault::Free(_)) => "disk-full",
+            Effect::Node(NodeFault::SlowDisk(_)) => "disk-slow",
+            Effect::Node(NodeFault::Clock(..0)) => "clock-behind",
+            Effect::Node(NodeFault::Clock(_)) => "clock-ahead",
+            Effect::Link(LinkEffect::Partition) => "partition",
+            Effect::Link(LinkEffect::Isolate) => "isolate",
+            Effect::Link(LinkEffect::Shape(shape)) => shape.word(),
+            Effect::Link(LinkEffect::Slow { .. }) => "slow",
+            Effect::Link(LinkEffect::Flaky(_)) => "flaky",
+            Effect::Link(LinkEffect::Drop(_)) => "drop",
+            Effect::Link(LinkEffect::Duplicate(_)) => "duplicate",
+            Effect::Link(LinkEffect::Reorder(_)) => "reorder",
+            Effect::Link(LinkEffect::Rate(_)) => "rate",
+            Effect::Link(LinkEffect::Wan3) => "wan3",
+        }
+    }
+
+    /// Returns true if nodes keep this effect in their fault lists and follow its schedule.
+    #[must_use]
+    pub fn is_listed(self) -> bool {
+        matches!(self, Effect::Node(_) | Effect::Link(_))
+    }
+
+    /// Returns true if this effect restarts nodes and therefore has no duration.
+    #[must_use]
+    pub fn is_restart(self) -> bool {
+        matches!(self, Effect::Restart | Effect::FailWrite(_) | Effect::FailSync(_))
+    }
+
+    /// Formats the argument that follows the nodes, if this effect has one.
+    fn argument(self) -> Option<String> {
+        let time = |ms| humantime::format_duration(Duration::from_millis(ms)).to_string();
+        Some(match self {
+            Effect::FailWrite(number) | Effect::FailSync(number) => number.to_string(),
+            Effect::Corrupt(records) => records.to_string(),
+            Effect::TruncateJournal(bytes) | Effect::Node(NodeFault::Free(bytes @ 1..)) => {
+                bytes.to_string()
+            }
+            Effect::Node(NodeFault::SlowDisk(ms))
+            | Effect::Link(LinkEffect::Slow { delay_ms: ms, jitter_ms: 0 }) => format!("{ms}ms"),
+            Effect::Node(NodeFault::Clock(ms)) => time(ms.unsigned_abs()).replace(' ', ""),
+            Effect::Link(LinkEffect::Slow { delay_ms, jitter_ms }) => {
+                format!("{delay_ms}ms±{jitter_ms}ms")
+            }
+            Effect::Link(
+                LinkEffect::Flaky(probability)
+                | LinkEffect::Drop(probability)
+                | LinkEffect::Duplicate(probability)
+                | LinkEffect::Reorder(probability),
+            ) => probability.to_string().replace(' ', ""),
+            Effect::Link(LinkEffect::Rate(bits)) => format!("{}kbit", bits / 1000),
+            _ => return None,
+        })
+    }
+}
+
+impl Fault {
+    /// Creates a fault that applies to one group of nodes.
+    #[must_use]
+    pub fn new(effect: Effect, nodes: Vec<NodeId>) -> Fault {
+        Fault { effect, groups: vec![nodes], direction: None }
+    }
+
+    /// Returns true if the node is in one of the groups.
+    #[must_use]
+    pub fn names(&self, node: NodeId) -> bool {
+        self.groups.iter().any(|group| group.contains(&node))
+    }
+
+    /// Returns true if both faults name a common node.
+    #[must_use]
+    pub fn overlaps(&self, other: &Fault) -> bool {
+        self.groups.iter().flatten().any(|node| other.names(*node))
+    }
+}
+
+/// Formats the fault in the [grammar](super::GRAMMAR).
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut words = vec![self.effect.name().to_owned()];
+        for group in &self.groups {
+            words.push(group.iter().map(NodeId::to_string).collect::<Vec<_>>().join(","));
+        }
+        words.extend(self.effect.argument());
+        words.extend(self.direction.map(|direction| format!("{direction:?}").to_lowercase()));
+        f.write_str(&words.join(" "))
+    }
+}

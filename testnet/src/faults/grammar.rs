@@ -1,0 +1,207 @@
+//! The parser for the fault grammar.
+
+use std::{str::FromStr, time::Duration};
+
+use atoll_wire::faults::SeededRng;
+
+use super::{Direction, Effect, Fault, LinkEffect, NodeFault, Schedule, Shape};
+use crate::{select::Selectors, stop::Outage};
+
+/// The fault grammar, as shown in the help. Errors quote the line of the fault concerned.
+pub const GRAMMAR: &str = "\
+Network faults (traffic between nodes only; clients reach every node as before):
+  partition NODES... [in|out]    cut the links between the groups; the rest is one more group
+  isolate NODES [in|out]         cut the links between these nodes and all others
+  half                           cut the first half of the nodes off from the rest
+  minority                       cut off fewer than a third of the nodes, and at least one
+  bridge                         two halves, and one node that reaches both
+  ring                           each node reaches a different majority (four nodes or more)
+  slow [LINKS] DELAY [in|out]    delay datagrams, e.g. 40ms, 40ms±10ms or 40ms+-10ms
+  drop [LINKS] P [in|out]        drop datagrams with probability P, e.g. 5% or 0.05
+  duplicate [LINKS] P [in|out]   duplicate datagrams
+  reorder [LINKS] P [in|out]     reorder datagrams
+  flaky [LINKS] P [in|out]       drop, duplicate and reorder datagrams
+  rate [LINKS] RATE [in|out]     limit the bandwidth, e.g. 200kbit or 1mbit
+  wan3                           add the latencies of three regions (by zone if there are three)
+
+Disk and clock faults:
+  disk-full NODES [BYTES]        report BYTES of free space [default: 0]; reads still work
+  disk-slow NODES DELAY          delay each fsync
+  clock-ahead NODES TIME         set the wall clock ahead (affects lww buckets and expiry)
+  clock-behind NODES TIME        set the wall clock back
+
+Process, data and certificate faults:
+  kill NODES...                  send SIGKILL
+  stop NODES...                  send SIGTERM and wait
+  pause NODES...                 send SIGSTOP
+  restart NODES...               stop, then start
+  fail-write NODES N             restart; the N-th storage write and all later ones fail
+  fail-sync NODES N              restart; the N-th fsync and all later ones fail
+  wipe NODES...                  kill and delete all data; certificates and settings are kept
+  corrupt NODES [RECORDS]        kill and flip one byte in each of RECORDS records [default: 1]
+  truncate-journal NODES [BYTES]  kill and cut BYTES off the end of the journal [default: 4096]
+  expire-cert NODES...           let the certificates expire; new connections are refused
+
+NODES is a comma-separated list of n3, all, minority, majority, zone:ZONE or owners-of:KEY.
+LINKS is NODES (all their links) or NODES NODES (the links between them) [default: all links].
+`in` and `out` restrict a fault to the traffic to or from the first NODES.
+Append `for TIME` to end a fault automatically, or `for TIME every TIME` to repeat it.";
+
+/// Parses a fault and its optional schedule.
+///
+/// # Errors
+/// Returns a message that names the invalid word and the expected form.
+pub fn parse(words: &[&str]) -> Result<(Fault<Selectors>, Option<Schedule>), String> {
+    let (words, schedule) = match words {
+        [words @ .., "for", duration, "every", period] => {
+            let (duration, period) = (time(duration)?, time(period)?);
+            if period <= duration {
+                return Err(
+                    "the time after `every` must be longer than the time after `for`".into()
+                );
+            }
+            (words, Some(Schedule { duration, period: Some(period) }))
+        }
+        [.., "every", _] => return Err("`every` needs a duration: for 5s every 20s".into()),
+        [words @ .., "for", duration] => {
+            (words, Some(Schedule { duration: time(duration)?, period: None }))
+        }
+        words => (words, None),
+    };
+    let (words, direction) = match words {
+        [words @ .., "in"] => (words, Some(Direction::In)),
+        [words @ .., "out"] => (words, Some(Direction::Out)),
+        words => (words, None),
+    };
+    let [name, arguments @ ..] = words else { return Err("no fault is given".into()) };
+    let (effect, groups) = effect(name, arguments)?;
+    let groups = groups.iter().map(|group| group.parse::<Selectors>());
+    let mut groups = groups.collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
+    let is_link = matches!(effect, Effect::Link(_));
+    if !is_link {
+        groups = vec![Selectors(groups.into_iter().flat_map(|group| group.0).collect())];
+    }
+    if direction.is_some() && (!is_link || groups.is_empty()) {
+        return Err("`in` and `out` apply only to network faults that name nodes".into());
+    }
+    match schedule {
+        Some(_) if effect.is_restart() => {
+            Err(format!("`{name}` has no duration; to keep a node down, use: stop n2 for 5s"))
+        }
+        Some(Schedule { period: Some(_), .. }) if !effect.is_listed() => {
+            Err("only network, disk and clock faults can repeat".into())
+        }
+        _ => Ok((Fault { effect, groups, direction }, schedule)),
+    }
+}
+
+/// Parses the effect, and returns it with the arguments that name nodes.
+fn effect<'a>(name: &str, arguments: &'a [&'a str]) -> Result<(Effect, &'a [&'a str]), String> {
+    use Effect::{Link, Node};
+    let without_value = match (name, arguments) {
+        ("partition", [_, ..]) => Some(Link(LinkEffect::Partition)),
+        ("isolate", [_]) => Some(Link(LinkEffect::Isolate)),
+        ("half", []) => Some(Link(LinkEffect::Shape(Shape::Half))),
+        ("minority", []) => Some(Link(LinkEffect::Shape(Shape::Minority))),
+        ("bridge", []) => Some(Link(LinkEffect::Shape(Shape::Bridge))),
+        ("ring", []) => Some(Link(LinkEffect::Shape(Shape::Ring))),
+        ("wan3", []) => Some(Link(LinkEffect::Wan3)),
+        ("disk-full", [_]) => Some(Node(NodeFault::Free(0))),
+        ("kill", [_, ..]) => Some(Effect::Outage(Outage::Kill)),
+        ("stop", [_, ..]) => Some(Effect::Outage(Outage::Stop)),
+        ("pause", [_, ..]) => Some(Effect::Outage(Outage::Pause)),
+        ("wipe", [_, ..]) => Some(Effect::Outage(Outage::Wipe)),
+        ("restart", [_, ..]) => Some(Effect::Restart),
+        ("corrupt", [_]) => Some(Effect::Corrupt(1)),
+        ("truncate-journal", [_]) => Some(Effect::TruncateJournal(4096)),
+        ("expire-cert", [_, ..]) => Some(Effect::ExpireCertificate),
+        _ => None,
+    };
+    if let Some(effect) = without_value {
+        return Ok((effect, arguments));
+    }
+    let [groups @ .., value] = arguments else { return Err(usage(name)) };
+    let offset_ms = || time(value).map(|time| i64::try_from(time.as_millis()).unwrap_or(i64::MAX));
+    let effect = match (name, groups.len()) {
+        ("slow", _) => Link(delay(value)?),
+        ("drop", _) => Link(LinkEffect::Drop(probability(value)?)),
+        ("duplicate", _) => Link(LinkEffect::Duplicate(probability(value)?)),
+        ("reorder", _) => Link(LinkEffect::Reorder(probability(value)?)),
+        ("flaky", _) => Link(LinkEffect::Flaky(probability(value)?)),
+        ("rate", _) => Link(LinkEffect::Rate(rate(value)?)),
+        ("disk-full", 1) => Node(NodeFault::Free(number(value, 0)?)),
+        ("disk-slow", 1) => Node(NodeFault::SlowDisk(milliseconds(value)?)),
+        ("clock-ahead", 1) => Node(NodeFault::Clock(offset_ms()?)),
+        ("clock-behind", 1) => Node(NodeFault::Clock(-offset_ms()?)),
+        ("fail-write", 1) => Effect::FailWrite(number(value, 1)?),
+        ("fail-sync", 1) => Effect::FailSync(number(value, 1)?),
+        ("corrupt", 1) => Effect::Corrupt(number(value, 1)?),
+        ("truncate-journal", 1) => Effect::TruncateJournal(number(value, 1)?),
+        _ => return Err(usage(name)),
+    };
+    Ok((effect, groups))
+}
+
+/// Returns the error for an unknown fault, or for a known one with the wrong arguments.
+fn usage(name: &str) -> String {
+    let forms = GRAMMAR.lines().filter_map(|line| line.strip_prefix("  ")?.split("  ").next());
+    let keyword = |form: &'static str| form.split(' ').next().unwrap_or(form);
+    match forms.clone().find(|form| keyword(form) == name) {
+        Some(form) => format!("wrong arguments for `{name}`; expected: {form}"),
+        None => {
+            let known: Vec<&str> = forms.map(keyword).collect();
+            format!("unknown fault {name:?}; expected one of: {}", known.join(", "))
+        }
+    }
+}
+
+fn number<T: FromStr>(text: &str, minimum: u64) -> Result<T, String> {
+    let is_valid = text.parse::<u64>().is_ok_and(|number| number >= minimum);
+    let number = text.parse().ok().filter(|_| is_valid);
+    number.ok_or_else(|| format!("invalid number {text:?}: expected {minimum} or more"))
+}
+
+fn time(text: &str) -> Result<Duration, String> {
+    let valid = Duration::from_millis(1)..=Duration::from_secs(100 * 366 * 86_400);
+    let time = humantime::parse_duration(text).ok().filter(|time| valid.contains(time));
+    time.ok_or_else(|| format!("invalid time {text:?}: expected e.g. 500ms, 30s or 1h30m"))
+}
+
+fn milliseconds(text: &str) -> Result<u32, String> {
+    u32::try_from(time(text)?.as_millis()).map_err(|_| format!("the delay {text} is too long"))
+}
+
+/// Parses `40ms`, `40ms±10ms` or `40ms+-10`; the unit of the jitter is optional.
+fn delay(text: &str) -> Result<LinkEffect, String> {
+    let invalid = |_| format!("invalid delay {text:?}: expected e.g. 40ms or 40ms±10ms");
+    let parts = text.split_once('±').or_else(|| text.split_once("+-"));
+    let (delay, jitter) = parts.unwrap_or((text, "0"));
+    let delay_ms = milliseconds(delay).map_err(invalid)?;
+    let jitter_ms = jitter.parse().or_else(|_| milliseconds(jitter)).map_err(invalid)?;
+    if jitter_ms > delay_ms {
+        return Err(format!("invalid delay {text:?}: the jitter exceeds the delay"));
+    }
+    Ok(LinkEffect::Slow { delay_ms, jitter_ms })
+}
+
+fn probability(text: &str) -> Result<SeededRng, String> {
+    let number = match text.strip_suffix('%') {
+        Some(percent) => percent.trim().parse::<f64>().map(|number| number / 100.0),
+        None => text.parse::<f64>(),
+    };
+    number.ok().and_then(|number| SeededRng::try_from(number).ok()).ok_or_else(|| {
+        format!("invalid probability {text:?}: expected e.g. 5% or 0.05, above 0 and up to 100%")
+    })
+}
+
+/// Parses a bandwidth into bits per second.
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the range is checked")]
+fn rate(text: &str) -> Result<u64, String> {
+    let lower = text.to_ascii_lowercase();
+    let bits =
+        [("kbit", 1e3), ("mbit", 1e6), ("gbit", 1e9)].into_iter().find_map(|(unit, bits)| {
+            Some(lower.strip_suffix(unit)?.trim().parse::<f64>().ok()? * bits)
+        });
+    let bits = bits.filter(|bits| (1e3..=1e12).contains(bits)).map(|bits| bits as u64);
+    bits.ok_or_else(|| format!("invalid rate {text:?}: expected 1kbit to 1000gbit, e.g. 1mbit"))
+}
