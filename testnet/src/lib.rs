@@ -7,7 +7,7 @@
 //! Read [`up`](up()) first; it calls everything else in the order of time. [`spec`] is what a user can choose and is
 //! written down for good, [`ports`] where the nodes listen, `credentials` what they need in writing, [`start`] and [`stop`]
 //! their processes; [`select`] is which nodes a command means. [`grow`] adds and retires nodes of a testnet that runs. [`process`] is why a stale pid is never killed. [`home`] turns names into folders and is what
-//! the other commands ask for the profile of a cluster, [`export`] the way out to real hosts. Progress is told as [`Event`]s; whoever calls prints.
+//! the other commands ask for the profile of a cluster. Progress is told as [`Event`]s; whoever calls prints.
 //!
 //! [`remake()`] makes one of a cluster in a backup. [`torture`] breaks whatever a seed says, and mends it.
 //!
@@ -25,7 +25,6 @@ mod credentials;
 mod door;
 mod down;
 mod event;
-pub mod export;
 pub mod failure;
 pub mod faults;
 pub mod grow;

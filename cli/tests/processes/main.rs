@@ -11,7 +11,6 @@ mod crowd;
 mod damage;
 mod dump;
 mod explain;
-mod export;
 mod failing_disk;
 mod faults;
 mod files;

@@ -1,7 +1,7 @@
 //! `atoll testnet`: clusters on this machine.
 //!
 //! This file is what can be typed and where it leads. [`up`] is the longest story and has its own file, [`which`] says whom
-//! a command means, [`damage`] is what is done to disks, [`mod@env`] and [`export`] are the ways out, [`story`] tells what all this does, [`show`] holds the tables, [`messages`] turns events into lines and errors into words. What is done is done by `atoll_testnet`.
+//! a command means, [`damage`] is what is done to disks, [`mod@env`] prints shell variables, [`story`] tells what all this does, [`show`] holds the tables, [`messages`] turns events into lines and errors into words. What is done is done by `atoll_testnet`.
 
 use std::path::PathBuf;
 
@@ -17,7 +17,6 @@ use crate::{
 
 mod damage;
 mod env;
-mod export;
 mod fault;
 mod grow;
 mod judge;
@@ -59,7 +58,6 @@ Examples:
   atoll testnet decommission n2              one node less; it gives away what it owns first
   atoll testnet logs -f --merged             all nodes on one time line
   eval \"$(atoll testnet env)\"                where everything is, for scripts
-  atoll testnet export compose DIR           the same cluster in containers; systemd: on real hosts
   atoll testnet status --watch               how they are and hear each other, every second
   atoll testnet watch                        the ring, the links and the load, with keys to break and heal
   atoll testnet judge run.jsonl              was anything lost of what `bench run --history` wrote?
@@ -99,9 +97,6 @@ pub enum TestnetCommand {
     Resume(Nodes),
     /// Shell variables that say where everything is: eval "$(atoll testnet env)"
     Env(env::EnvArgs),
-    /// Write what the same cluster needs on real hosts
-    #[command(subcommand)]
-    Export(export::ExportCommand),
     #[command(subcommand)]
     Fault(fault::FaultCommand),
     /// Remove all network faults; with --all, also disk, clock and certificate faults
@@ -222,7 +217,6 @@ pub async fn run(command: TestnetCommand, cluster: Option<&str>, format: Format)
             Ok(())
         }
         TestnetCommand::Env(args) => env::run(&home, &args, format),
-        TestnetCommand::Export(command) => export::run(&home, command, format),
         TestnetCommand::Fault(command) => fault::run(&home, command, format).boxed_local().await,
         TestnetCommand::Heal(args) => fault::heal(&home, &args, format).boxed_local().await,
         TestnetCommand::Judge(args) => judge::run(args, cluster, format).boxed_local().await,
