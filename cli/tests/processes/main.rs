@@ -7,6 +7,7 @@ mod attacks;
 mod backup;
 mod buckets;
 mod cluster;
+mod command_count;
 mod crowd;
 mod damage;
 mod dump;

@@ -173,7 +173,7 @@ fn stories_that_cannot_be_told() {
     };
     let run = |arguments: &[&str]| testnet.run(&[&["testnet", "story"], arguments].concat());
     refused(run(&["slopy-quorum"]), &["no story is called \"slopy-quorum\"", "sloppy-quorum,"]);
-    refused(run(&["show", "x"]), &["stale-read"]);
+    refused(run(&["x", "--print"]), &["stale-read"]);
     refused(run(&["missing.toml"]), &["cannot read missing.toml"]);
     for (step, words) in [
         ("[[step]]\nrnu = 'atoll get x'", ["line 7, column 1", "`run`"]),
@@ -189,12 +189,12 @@ fn stories_that_cannot_be_told() {
     let grows = run(&["grow-under-load", "--on", "dev"]);
     assert!(grows.code == 2 && grows.stderr.contains("leave out --on"), "{grows:?}");
 
-    let list: Value = serde_json::from_str(&testnet.ok(&["testnet", "story", "ls", "-o", "json"]))
-        .expect("a document");
+    let list: Value =
+        serde_json::from_str(&testnet.ok(&["testnet", "story", "-o", "json"])).expect("a document");
     assert_eq!(list["schema"], "atoll.story-list/v1");
     for story in list["stories"].as_array().expect("a list") {
         let name = story["name"].as_str().expect("a name");
-        assert!(testnet.ok(&["testnet", "story", "show", name]).contains("[[step]]"));
+        assert!(testnet.ok(&["testnet", "story", name, "--print"]).contains("[[step]]"));
     }
 }
 

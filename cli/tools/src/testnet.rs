@@ -103,7 +103,7 @@ pub enum TestnetCommand {
     Heal(fault::HealArgs),
     /// Judge the history of a load: was anything lost?
     Judge(judge::JudgeArgs),
-    /// What Atoll does when something breaks, told on real nodes: `story ls` shows what there is
+    /// Run a failure scenario on real nodes, or list the scenarios
     Story(story::StoryArgs),
     /// Four stories for a newcomer, in under three minutes
     Tour(story::tour::TourArgs),

@@ -14,13 +14,12 @@ use atoll_testnet::{
     story::{Ending, Length, Mistake, SHIPPED, Story, shipped},
 };
 use atoll_transport::small_file;
-use clap::{Args, Subcommand};
-use serde::Serialize;
+use clap::Args;
 
 use super::up::Interrupt;
 use crate::{
     exit::{Exit, Failed},
-    output::{self, Format},
+    output::{self, Format, cells, object},
 };
 
 mod children;
@@ -36,14 +35,13 @@ use tell::Telling;
 
 /// Which story, and where.
 #[derive(Args, Debug)]
-#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 #[command(after_help = "\
 Examples:
-  atoll testnet story ls                       what there is
+  atoll testnet story                          list the stories
   atoll testnet story sloppy-quorum            tells it, on a testnet of its own that is gone afterwards
   atoll testnet story sloppy-quorum --step     and waits for Enter before each step
   atoll testnet story sloppy-quorum --keep     and leaves its testnet running, to look around
-  atoll testnet story show sloppy-quorum       its file; copy it and tell your own
+  atoll testnet story sloppy-quorum --print    print its file, e.g. as a template
   atoll testnet story mine.toml --on dev       on a testnet that runs; all its nodes run afterwards
 
 A story is a list of commands, of which each could be typed, and of what must come of them. It ends with
@@ -52,12 +50,13 @@ a verdict. Ctrl-C ends what it started and mends what it broke.
 Exit codes: 0 it ended as it says, 1 it did not, 2 refused (also a file that is no story), 11 a promise
 was broken, 130 interrupted.")]
 pub struct StoryArgs {
-    #[command(subcommand)]
-    command: Option<StoryCommand>,
-
-    /// One of those that `story ls` shows, or a file
-    #[arg(value_name = "NAME|FILE.toml", required = true)]
+    /// A built-in story or a file [default: list the built-in stories]
+    #[arg(value_name = "NAME|FILE.toml")]
     name: Option<String>,
+
+    /// Print the file of a built-in story instead of running it
+    #[arg(long, requires = "name", conflicts_with_all = ["on", "keep", "short", "step", "base_port"])]
+    print: bool,
 
     #[command(flatten)]
     how: How,
@@ -87,57 +86,23 @@ struct How {
     base_port: Option<u16>,
 }
 
-#[derive(Debug, Subcommand)]
-enum StoryCommand {
-    /// The stories that come with the program
-    Ls,
-    /// Print the file of a story
-    Show {
-        /// Its name
-        name: String,
-    },
-}
-
-#[derive(Serialize)]
-struct List {
-    schema: &'static str,
-    stories: Vec<Entry>,
-}
-
-#[derive(Serialize)]
-struct Entry {
-    name: String,
-    title: String,
-    nodes: u32,
-    zones: u32,
-    allows_faults: bool,
-}
-
-#[derive(Serialize)]
-struct Shown<'a> {
-    schema: &'static str,
-    name: &'a str,
-    file: &'a str,
-}
-
 /// Runs the command.
 pub async fn run(home: &Home, args: StoryArgs, format: Format) -> Result<(), Failed> {
-    let StoryArgs { command, name, how, on, keep } = args;
-    match (command, name) {
-        (Some(StoryCommand::Ls), _) => ls(format),
-        (Some(StoryCommand::Show { name }), _) => return show(&name, format),
-        (None, None) => return Err(unknown("")),
-        (None, Some(name)) => {
-            let story = find(&name)?;
-            how.check()?;
-            let (ending, document) = tell(home, &story, how, on.as_deref(), keep, format).await?;
-            if format == Format::Json {
-                output::json(&document);
-            }
-            return verdict(&ending);
-        }
+    let StoryArgs { name, print, how, on, keep } = args;
+    let Some(name) = name else {
+        ls(format);
+        return Ok(());
+    };
+    if print {
+        return show(&name, format);
     }
-    Ok(())
+    let story = find(&name)?;
+    how.check()?;
+    let (ending, document) = tell(home, &story, how, on.as_deref(), keep, format).await?;
+    if format == Format::Json {
+        output::json(&document);
+    }
+    verdict(&ending)
 }
 
 /// Tells a story from its first word to the last trace of it.
@@ -204,7 +169,7 @@ fn find(name: &str) -> Result<Story, Failed> {
     };
     let refused = |mistake: Mistake| {
         Failed::new(Exit::Refused, format!("{}, {mistake}", place.display()))
-            .hint("a story to copy from: atoll testnet story show sloppy-quorum")
+            .hint("a story to copy from: atoll testnet story sloppy-quorum --print")
     };
     let story = Story::parse(&name, &file).map_err(refused)?;
     line::check(&story).map_err(refused)?;
@@ -220,37 +185,30 @@ fn as_name(stem: &str) -> String {
 fn unknown(name: &str) -> Failed {
     let names: Vec<&str> = SHIPPED.iter().map(|(name, _)| *name).collect();
     let what = format!("no story is called {name:?}; there are: {}", names.join(", "));
-    Failed::new(Exit::Refused, what).hint("atoll testnet story ls; or a file: FILE.toml")
+    Failed::new(Exit::Refused, what).hint("atoll testnet story; or a file: FILE.toml")
 }
 
 fn ls(format: Format) {
-    let stories: Vec<Entry> = SHIPPED
-        .iter()
-        .map(|(name, file)| {
-            let story = Story::parse(name, file).expect("a test parses all that is shipped");
-            Entry {
-                name: story.name,
-                title: story.title,
-                nodes: story.stage.nodes,
-                zones: story.stage.zones,
-                allows_faults: story.stage.faults,
-            }
-        })
-        .collect();
-    if format == Format::Json {
-        output::json(&List { schema: "atoll.story-list/v1", stories });
-        return;
-    }
-    let row =
-        |story: &Entry| vec![story.name.clone(), story.nodes.to_string(), story.title.clone()];
-    let rows: Vec<Vec<String>> = stories.iter().map(row).collect();
-    output::rows(format, &["STORY", "NODES", "WHAT IT SHOWS"], &rows);
+    let parse = |(name, file): &(&str, &str)| Story::parse(name, file).expect("checked by a test");
+    let stories: Vec<Story> = SHIPPED.iter().map(parse).collect();
+    let entries = stories.iter().map(|story| {
+        object! {
+            name: &story.name,
+            title: &story.title,
+            nodes: story.stage.nodes,
+            zones: story.stage.zones,
+            allows_faults: story.stage.faults,
+        }
+    });
+    let document = object! { schema: "atoll.story-list/v1", stories: entries.collect::<Vec<_>>() };
+    let rows = stories.iter().map(|story| cells![story.name, story.stage.nodes, story.title]);
+    output::table(format, &document, &["STORY", "NODES", "WHAT IT SHOWS"], rows, "");
 }
 
 fn show(name: &str, format: Format) -> Result<(), Failed> {
     let file = shipped(name).ok_or_else(|| unknown(name))?;
     match format {
-        Format::Json => output::json(&Shown { schema: "atoll.story-file/v1", name, file }),
+        Format::Json => output::json(&object! { schema: "atoll.story-file/v1", name, file }),
         Format::Table | Format::Plain => print!("{file}"),
     }
     Ok(())

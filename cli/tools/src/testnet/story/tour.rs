@@ -77,6 +77,6 @@ that you could type yourself. Ctrl-C ends the tour and leaves nothing behind.";
 
 const FAREWELL: &str = "\
 That was the tour. From here:
-  atoll testnet story ls       more stories: partitions, lost zones, wiped disks, clocks that jump
+  atoll testnet story          more stories: partitions, lost zones, wiped disks, clocks that jump
   atoll testnet up             a testnet of your own to break
   atoll explain cart -r 1      what a request would do, and what it would stand for";
