@@ -2,16 +2,22 @@
 # Atoll, etcd and Redis under the same load: three processes of each on 127.0.0.1, their data in a temporary directory, all of
 # it gone in the end. bench/peers.md says what it needs and how to read what it prints.
 #
-# Usage: bench/peers.sh PATH-TO-ATOLL [-o json]        the program built with --features peers
+# Usage: bench/peers.sh PATH-TO-ATOLL [-o json]
+#        Builds bench/peers first, which needs protoc, unless ATOLL_PEERS is the path of atoll-peers.
 #        FOR=10s ROUNDS=3 KEYS=100k READS="0 1" are the defaults of what is read from the environment
 set -euo pipefail
 
-atoll=$(realpath "${1:?usage: bench/peers.sh PATH-TO-ATOLL, built with --features peers}")
+atoll=$(realpath "${1:?usage: bench/peers.sh PATH-TO-ATOLL}")
 shift
 here=$(cd "$(dirname "$0")" && pwd)
 for program in redis-server redis-cli etcd; do
     command -v "$program" >/dev/null || { echo "no $program: apt-get install redis-server etcd-server" >&2; exit 2; }
 done
+if [ -z "${ATOLL_PEERS:-}" ]; then
+    target=${CARGO_TARGET_DIR:-$here/../target}
+    cargo build --release --locked --manifest-path "$here/peers/Cargo.toml" --target-dir "$target"
+    ATOLL_PEERS=$target/release/atoll-peers
+fi
 
 work=$(mktemp -d)
 export ATOLL_HOME="$work/home"
@@ -76,5 +82,5 @@ for reads in ${READS:-0 1}; do
         -e "s/^rounds = .*/rounds = ${ROUNDS:-3}/" -e "s/^keys = .*/keys = \"${KEYS:-100k}\"/" \
         "$here/peers.toml" >"$work/peers.toml"
     echo "share of gets: $reads" >&2
-    "$atoll" bench peers --config "$work/peers.toml" "$@"
+    "$ATOLL_PEERS" "$work/peers.toml" --profile "$ATOLL_HOME/testnets/peers/profile.toml" "$@"
 done

@@ -13,7 +13,7 @@
 //! `cargo test -p atoll-bench --benches` runs it with a few operations, to see that it runs.
 
 #[expect(dead_code, reason = "the tests ask more of the nodes")]
-#[path = "../tests/standin/mod.rs"]
+#[path = "../tests/integration/standin.rs"]
 mod standin;
 
 use std::{cell::Cell, future::pending, sync::mpsc, thread, time::Duration};

@@ -3,7 +3,7 @@
 //! ```text
 //!   diff        diff.rs      two reports: each figure before and after, and whether the change is one
 //!   Limit       limit.rs     what a change must not exceed: `p99>+5%`
-//!   Trends      trend.rs     many reports in the order of time
+//!   Trend       trend.rs     many reports in the order of time
 //!   p_value     pieces.rs    how likely chance alone did it
 //! ```
 //!

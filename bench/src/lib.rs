@@ -9,12 +9,13 @@
 //!   load/        what is asked, when, and what is heard
 //!     Run           settings.rs           what is asked for, and what is refused
 //!     Bucket        bucket.rs             where it happens, and what that makes of the settings
-//!     Workload      workload.rs           the runs that YCSB has given names
+//!     Workload      workload.rs           named workloads, including those of YCSB
 //!     Keys          keys.rs               names, who may write which key, new ones; distribution.rs: which are wanted most
 //!     run           ../load.rs            from the first connection to the report
 //!     Operation     operation.rs          what is to be done next, drawn
 //!     Worker        worker.rs             one operation, or one after the other: the closed loop
 //!                   compound.rs           inserts and read-modify-writes
+//!     Requests      typed.rs              counters, sets, multi-key reads; transfers.rs
 //!     KnownContexts contexts.rs           what a writer must pass with its next put
 //!     Open          open.rs               the open loop; arrivals.rs plans it, alarm.rs wakes it on time
 //!     look          durability_check.rs   when it is over: is anything lost?
@@ -31,7 +32,7 @@
 //!     Session       session.rs            read your writes, monotonic reads, and their like for writes
 //!   model/       what to expect of n, r and w, from how long messages take. Pure
 //!     expect        ../model.rs           trials of one write and one read; curve.rs keeps what came of them
-//!     Published     published.rs          the latencies of the model's paper, and its results; crossing.rs: how it found them
+//!     Published     published.rs          the latencies of the model's paper
 //!     Live          live.rs               what the nodes of a running cluster measure of each other
 //!     Wishes        advice.rs             which r and w to choose
 //!   legs.rs      asks the nodes for that
@@ -46,13 +47,12 @@
 //!   sweep/       the same work under many settings
 //!     sweep         ../sweep.rs           all settings, each up to its knee (knee.rs)
 //!     SweepReport   table.rs              the document: one row per setting; front.rs marks the best
+//!     OverloadStep  overload.rs           the figures of each rate beyond the knee
+//!   summary/     the text and tables of a report, for the terminal and the page
 //!   page/        the document drawn: one HTML file; begin at ../page.rs
-//!   compare/     two reports, and whether they differ; begin at ../compare.rs
+//!   compare/     two or more reports, and whether they differ; begin at ../compare.rs
 //!   format.rs    numbers as people read them
-//!   kinds.rs     what values that merge cost, beside a plain put
-//!   peers/       other stores under the same load, in turns; peers.rs has its own map
-//!   overload.rs  more than the cluster can do, and back; overload/verdict.rs judges it
-//!   transfers.rs transactions between accounts, and whether any money is lost
+//!   parse.rs     parsers for load settings
 //!   torture.rs   no benchmark: a load of everything, recorded, while everything breaks
 //! ```
 //!
@@ -65,25 +65,22 @@
 
 mod compare;
 pub mod format;
-mod kinds;
 mod legs;
 mod load;
 mod model;
-mod overload;
 mod page;
-mod peers;
+pub mod parse;
 mod report;
 mod staleness;
+mod summary;
 mod sweep;
 mod torture;
-mod transfers;
 
 pub use compare::{
     diff::{Compared, DIFF_SCHEMA, Diff, Finding, P_VALUE_MAX, Unit},
     limit::{Change, Limit},
-    trend::{TREND_SCHEMA, Trend, TrendRun, Trends},
+    trend::{Trend, TrendRun},
 };
-pub use kinds::{KindsReport, KindsRun, Line, kinds};
 pub use legs::Heard;
 pub use load::{
     RunError,
@@ -98,31 +95,20 @@ pub use load::{
         OPEN_SESSIONS, OUTSTANDING_MAX, OUTSTANDING_MAX_DEFAULT, OpenLoop, Pace, RATE_MAX, Run,
         SettingsError, Through,
     },
+    transfers::Transfers,
+    typed::Requests,
     workload::{NoWorkload, Workload},
 };
 pub use model::{
     Asks, Drawn, Expected, Legs, Setting, World,
     advice::{Candidate, Wish, Wishes, candidates, loosened},
-    crossing::first_crossing,
     curve::Curve,
     expect,
     live::{Live, NothingMeasured, Reader, Safety},
-    published::{Mixture, PRINTED, Printed, Published, Set},
+    published::{Mixture, Published, Set},
     usual_patience,
 };
-pub use overload::{
-    Criterion, OVERLOAD_SCHEMA, OverloadReport, OverloadRun, ReadBack, Step, overload,
-};
-pub use page::{FIGURE_STYLE, PAGE_BYTES_MAX, freshness, page, sweep::sweep_page};
-pub use peers::{
-    PeerError, PeersError, peers,
-    promise::Promise,
-    report::{PeerFigures, PeersReport, Ratio, Worked},
-    settings::{
-        AtollStore, CqlStore, EtcdStore, NamedStore, PeersRun, RedisStore,
-        SettingsError as PeersSettingsError, Store, Wait, Work,
-    },
-};
+pub use page::{page, sweep_page};
 pub use report::{
     Cluster, Latency, LoadGenerator, Operations, Preload, Report, SCHEMA, Sessions, Siblings,
     Staleness,
@@ -141,11 +127,24 @@ pub use report::{
 pub use staleness::{
     history::{History, Snapshot, Verdict},
     session::Violations,
-    visibility::{BUCKETS_PER_DECADE, FreshAfter},
+    visibility::{BUCKETS_PER_DECADE, FreshAfter, Visibility},
 };
+pub use summary::{Block, Summary, Table};
 pub use sweep::table::{
     MayFail, SWEEP_SCHEMA, SweepReport, SweepRow, SweepSkipped, SweepStep, SweepWork,
 };
-pub use sweep::{Sweep, sweep};
+pub use sweep::{Sweep, overload::OverloadStep, sweep};
 pub use torture::{Note, Torture, TortureLoad, TortureReport};
-pub use transfers::{TransfersReport, TransfersRun, transfers};
+
+/// The parts of the load generator that `atoll-peers` uses to run the same load on other stores.
+pub mod generator {
+    pub use crate::{
+        load::{
+            keys::{KeyName, Keys},
+            measure::{micros, record},
+            shared::Noise,
+            window::Window,
+        },
+        report::machine::cpu_time,
+    };
+}

@@ -27,6 +27,8 @@ pub(crate) mod settings;
 pub(crate) mod shared;
 pub(crate) mod stall_detector;
 pub(crate) mod time_line;
+pub(crate) mod transfers;
+pub(crate) mod typed;
 pub(crate) mod window;
 pub(crate) mod worker;
 pub(crate) mod workload;
@@ -57,6 +59,7 @@ use self::{
     settings::{Pace, Run, SettingsError},
     shared::Load,
     stall_detector::{Outcomes, StallDetector},
+    typed::Requests,
     window::Window,
     worker::Worker,
 };
@@ -108,7 +111,7 @@ pub async fn run_with_faults(
     let (run, mut ended) = ended?;
     let heard = mem::take(&mut ended.heard);
     let mut report = Report::new(&run, Cluster::of(&view), Machine::this(), ended);
-    if !report.configuration.strong {
+    if !report.configuration.strong && run.requests == Requests::GetPut {
         report.prediction =
             Prediction::new(&heard, &view, &report.configuration, report.probes.as_ref());
     }
@@ -147,6 +150,9 @@ pub enum RunError {
         /// Why, the last time it was tried.
         error: RequestError,
     },
+    /// The accounts could not be read after a run of transfers.
+    #[error("cannot read the accounts after the run: {0}")]
+    Verify(RequestError),
     /// The bucket of the run cannot be found. Nothing was written.
     #[error(transparent)]
     NoBucket(RequestError),
@@ -247,7 +253,7 @@ async fn drive(
     let zero = Instant::now();
     let begin = zero + run.warmup;
     let window = Rc::new(Window::new(begin, run));
-    let mut working = start(&load, run.pace, zero, &window, &mut dice)?;
+    let mut working = start(&load, zero, &window, &mut dice)?;
     let prober = (run.probing.as_ref())
         .map(|probing| Prober::new(&load, probing, &mut dice).map(Rc::new))
         .transpose()
@@ -320,9 +326,16 @@ async fn drive(
     let aftermath = match run.aftermath && !interrupted {
         true => tokio::select! { biased;
             () = &mut stop => None,
-            found = durability_check::look(&load, durability_check::KEYS_MAX) => Some(found),
+            found = durability_check::look(&load) => Some(found),
         },
         false => None,
+    };
+    let transfers = match run.requests {
+        Requests::Transfers { .. } if !interrupted => tokio::select! { biased;
+            () = &mut stop => return Err(RunError::Interrupted),
+            verified = transfers::verify(&load) => Some(verified?),
+        },
+        _ => None,
     };
     let measure = load.measure.replace(measure::Measure::new());
     let counted = Outcomes::of(&measure, prober.as_deref());
@@ -353,6 +366,7 @@ async fn drive(
         probes: prober.map(|prober| prober.found()),
         heard: heard.unwrap_or_default(),
         aftermath,
+        transfers,
     })
 }
 
@@ -365,7 +379,7 @@ enum Ended {
 }
 
 /// Writes every key once. The first failure ends it, and the other workers with it.
-pub(crate) async fn preload(load: &Rc<Load>, dice: &mut SmallRng) -> Result<(), RunError> {
+async fn preload(load: &Rc<Load>, dice: &mut SmallRng) -> Result<(), RunError> {
     let progress = Rc::new(Progress::preload(load.run.keys));
     let mut writing = JoinSet::new();
     for chance in chances(&load.run, dice) {
@@ -381,9 +395,8 @@ pub(crate) async fn preload(load: &Rc<Load>, dice: &mut SmallRng) -> Result<(), 
 }
 
 /// Lets the load loose. It ends with the window, and with what is returned.
-pub(crate) fn start(
+fn start(
     load: &Rc<Load>,
-    pace: Pace,
     zero: Instant,
     window: &Rc<Window>,
     dice: &mut SmallRng,
@@ -393,7 +406,7 @@ pub(crate) fn start(
         return Ok(working);
     }
     let chances = chances(&load.run, dice);
-    match pace {
+    match load.run.pace {
         Pace::Closed(_) => {
             for chance in chances {
                 working.spawn_local(Worker::new(load.clone()).work(chance, window.clone()));
@@ -413,7 +426,7 @@ fn chances(run: &Run, dice: &mut SmallRng) -> Vec<SeededRng> {
 
 /// Lets the operations under way end; each has its timeout. Somebody who interrupts does not want to wait for that, so
 /// then those that are slow are dropped and not counted.
-pub(crate) async fn finish(working: JoinSet<()>, interrupted: bool) {
+async fn finish(working: JoinSet<()>, interrupted: bool) {
     let patience = if interrupted { INTERRUPTED_PATIENCE } else { Duration::MAX };
     let _ = timeout(patience, working.join_all()).await;
 }

@@ -19,7 +19,6 @@
 //! Pure: legs come from a [`World`], chance from the caller.
 
 pub(crate) mod advice;
-pub(crate) mod crossing;
 pub(crate) mod curve;
 pub(crate) mod live;
 mod one_way_latency;

@@ -6,8 +6,6 @@
 pub(crate) mod configuration;
 pub(crate) mod conflicts;
 pub(crate) mod durability_check;
-#[cfg(test)]
-pub(crate) mod example;
 mod failed;
 pub(crate) mod fresh;
 pub(crate) mod latencies;
@@ -37,7 +35,7 @@ use self::{
     time_line::{FaultBand, Second},
 };
 use crate::{
-    FreshAfter, Heard, Pace, Run, Violations,
+    FreshAfter, Heard, Pace, Requests, Run, Transfers, Violations,
     load::{
         bucket::Bucket,
         measure::{Measure, Timed},
@@ -59,17 +57,13 @@ pub struct Report {
     /// Whether somebody stopped it before its time.
     pub interrupted: bool,
     /// Why it ended before its time although nobody stopped it; `None` if it did not.
-    #[serde(default)]
     pub ended_early: Option<String>,
     /// Since when nothing had succeeded any more when it ended, in seconds of the measured time: the cluster died in the midst of
     /// the run, and all rates are averages with the silence. `None` if it lived.
-    #[serde(default)]
     pub silent_since_s: Option<f64>,
     /// When it began, in seconds since 1970; `None` if nobody noted it.
-    #[serde(default)]
     pub began_unix_s: Option<u64>,
     /// The command that runs it again; `None` if it was no command.
-    #[serde(default)]
     pub command: Option<String>,
     /// What was asked for, defaults filled in.
     pub configuration: Configuration,
@@ -91,10 +85,8 @@ pub struct Report {
     pub writes: Operations,
     /// Read-modify-writes, from the beginning of the read to the end of the write; `None` if none were asked for. Their reads
     /// and writes are counted above, too, so each is two operations there and one in the rate of an open loop.
-    #[serde(default)]
     pub read_modify_writes: Option<Operations>,
     /// Keys that were written for the first time in the midst of the run, its warm-up included.
-    #[serde(default)]
     pub keys_inserted: u32,
     /// Reads that found no value.
     pub reads_missing: u64,
@@ -113,20 +105,18 @@ pub struct Report {
     /// How often requests were in each other's way; `None`, and left out, if the bucket is not strong.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conflicts: Option<Conflicts>,
+    /// The checks of the transfers workload; omitted for other workloads and interrupted runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub transfers: Option<Transfers>,
     /// Reads at chosen times after a write; `None` if none were asked for.
-    #[serde(default)]
     pub probes: Option<Probes>,
     /// Whether anything was lost; `None` if nobody looked.
-    #[serde(default)]
     pub aftermath: Option<Aftermath>,
     /// What a model expected; `None` if it had nothing to go by.
-    #[serde(default)]
     pub prediction: Option<Prediction>,
     /// Second by second.
-    #[serde(default)]
     pub time_line: Vec<Second>,
     /// What was done to the cluster meanwhile.
-    #[serde(default)]
     pub faults: Vec<FaultBand>,
     /// What the load cost the nodes.
     pub nodes: Nodes,
@@ -174,10 +164,8 @@ pub struct Operations {
     /// `latency_ms` is that.
     pub service_ms: Option<Latency>,
     /// All of the latencies behind `latency_ms`, to be merged with those of other runs.
-    #[serde(default)]
     pub latencies_us: Latencies,
     /// Of the successful ones, those whose user waited longer than two minutes: all figures above have them as two minutes.
-    #[serde(default)]
     pub beyond_scale: u64,
 }
 
@@ -224,14 +212,11 @@ pub struct Staleness {
     pub by_time_since_ack: Vec<FreshAfter>,
     /// For how long what the stale reads showed had been out of date: from the acknowledgement of the oldest write that
     /// one missed to its sending. `None` if none was stale.
-    #[serde(default)]
     pub out_of_date_ms: Option<Latency>,
     /// Acknowledged writes that some read missed.
-    #[serde(default)]
     pub writes_missed: u64,
     /// Their inconsistency windows: from the acknowledgement to the sending of the last read that missed the write. `None`
     /// if none was missed.
-    #[serde(default)]
     pub window_ms: Option<Latency>,
     /// Reads of keys on which nothing had been acknowledged in this run.
     pub unwritten: u64,
@@ -251,10 +236,8 @@ pub struct Sessions {
     /// Reads of keys that the same session had read: does the context cover the values that it was shown?
     pub monotonic_reads: Violations,
     /// Writes of keys that the same session had written: does the new write replace the last one, or stand beside it?
-    #[serde(default)]
     pub monotonic_writes: Violations,
     /// Writes of keys that the same session had read: does the write replace what the session was shown?
-    #[serde(default)]
     pub writes_follow_reads: Violations,
 }
 
@@ -268,7 +251,6 @@ pub struct Siblings {
     /// The most.
     pub values_max: u64,
     /// Reads that found any by how many they found.
-    #[serde(default)]
     pub reads_by_values: BTreeMap<u64, u64>,
 }
 
@@ -305,6 +287,7 @@ pub(crate) struct Measured {
     /// What the nodes told of their latencies meanwhile.
     pub heard: Heard,
     pub aftermath: Option<Aftermath>,
+    pub transfers: Option<Transfers>,
 }
 
 /// Of the one core that the load generator can use. Above it the answers wait for us and not we for them.
@@ -366,7 +349,9 @@ impl Report {
                 writes_follow_reads: measure.writes_follow_reads,
             },
             siblings: Siblings::new(&measure.siblings),
-            conflicts: ended.bucket.is_strong.then_some(measure.conflicts),
+            conflicts: (ended.bucket.is_strong && run.requests == Requests::GetPut)
+                .then_some(measure.conflicts),
+            transfers: ended.transfers,
             probes: ended.probes,
             prediction: None, // whoever has a view adds it
             aftermath: ended.aftermath,
@@ -407,7 +392,7 @@ impl Operations {
 
 impl Latency {
     /// `None` of nothing.
-    pub(crate) fn of(micros: &Histogram<u64>) -> Option<Latency> {
+    pub fn of(micros: &Histogram<u64>) -> Option<Latency> {
         let at = |quantile| micros.value_at_quantile(quantile) as f64 / 1000.0;
         (!micros.is_empty()).then(|| Latency {
             p50: at(0.5),
@@ -650,6 +635,7 @@ mod tests {
             keys_inserted: 0,
             measure,
             aftermath: None,
+            transfers: None,
             probes: Some(Probes {
                 writes: 30,
                 after: vec![Probed::new(0, 12, 10, 7), Probed::new(1000, 1040, 20, 20)],

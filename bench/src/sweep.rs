@@ -15,6 +15,7 @@
 
 pub(crate) mod front;
 pub(crate) mod knee;
+pub(crate) mod overload;
 pub(crate) mod table;
 
 use std::{collections::BTreeMap, time::Duration};
@@ -27,8 +28,9 @@ use self::table::{
     MayFail, SWEEP_SCHEMA, SweepReport, SweepRow, SweepSkipped, SweepStep, SweepWork,
 };
 use crate::{
-    Arrivals, Cluster, Machine, OUTSTANDING_MAX_DEFAULT, OpenLoop, Operations, Pace, Probed,
-    Probes, Probing, RATE_MAX, Report, Run, RunError, report::round, run,
+    Arrivals, Cluster, Machine, OUTSTANDING_MAX, OUTSTANDING_MAX_DEFAULT, OpenLoop, Operations,
+    OverloadStep, Pace, Probed, Probes, Probing, RATE_MAX, Report, Requests, Run, RunError,
+    report::round, run,
 };
 
 /// What to sweep over.
@@ -44,6 +46,10 @@ pub struct Sweep {
     pub w: Vec<u8>,
     /// Operations per second to try, ascending. Empty: shares of what a closed loop reaches under the same setting.
     pub rates: Vec<u32>,
+    /// Whether to continue past the knee and record an [`OverloadStep`] for each rate. The rates
+    /// then default to 0.5, 1, 2, 4 and 0.5 times the closed-loop throughput, and r and w to a
+    /// majority.
+    pub overload: bool,
 }
 
 /// One combination that can be.
@@ -136,8 +142,9 @@ impl Sweep {
         let (mut settings, mut skipped) = (Vec::new(), Vec::new());
         let or = |chosen: &[u8], all: Vec<u8>| if chosen.is_empty() { all } else { chosen.into() };
         for n in or(&self.n, vec![copies]) {
-            for r in or(&self.r, (1..=n).collect()) {
-                for w in or(&self.w, (1..=n).collect()) {
+            let levels = if self.overload { vec![n / 2 + 1] } else { (1..=n).collect() };
+            for r in or(&self.r, levels.clone()) {
+                for w in or(&self.w, levels.clone()) {
                     let (r_level, w_level) = (Some(Level::Count(r)), Some(Level::Count(w)));
                     let request =
                         QuorumRequest { n: Some(n), r: r_level, w: w_level, ..self.work.quorum };
@@ -161,7 +168,7 @@ impl Sweep {
 
     /// As long as the settings so far have taken; for the first one, as long as all its steps would.
     fn time_left(&self, elapsed: Duration, done: usize, all: usize) -> Duration {
-        let steps = if self.rates.is_empty() { SHARES.len() + 1 } else { self.rates.len() };
+        let steps = if self.rates.is_empty() { self.shares().len() + 1 } else { self.rates.len() };
         let planned =
             (self.work.length + self.work.warmup) * u32::try_from(steps).unwrap_or(u32::MAX);
         let each = match u32::try_from(done) {
@@ -169,6 +176,10 @@ impl Sweep {
             Ok(0) | Err(_) => planned,
         };
         each * u32::try_from(all - done).unwrap_or(u32::MAX)
+    }
+
+    fn shares(&self) -> &'static [f64] {
+        if self.overload { &OVERLOAD_SHARES } else { &SHARES }
     }
 
     /// Raises the rate until the knee has been passed or there is no higher one to try.
@@ -184,23 +195,34 @@ impl Sweep {
             [] => {
                 let closed = Run { pace: Pace::Closed(None), ..work.clone() };
                 let reached = measured(&closed, profile, stop.as_mut()).await?.ops_per_s;
-                let rate = |share| ((reached * share) as u32).clamp(1, RATE_MAX);
-                SHARES.map(rate).to_vec()
+                let rate = |share: &f64| ((reached * share) as u32).clamp(1, RATE_MAX);
+                self.shares().iter().map(rate).collect()
             }
             chosen => chosen.to_vec(),
         };
+        let highest = rates.iter().copied().max();
         for rate in rates {
-            let pace = Pace::Open(OpenLoop {
-                rate,
-                arrivals: Arrivals::Poisson,
-                outstanding_max: OUTSTANDING_MAX_DEFAULT,
-            });
-            let after = PROBED_MS.iter().copied().map(Duration::from_millis);
-            let after = after.filter(|after| *after < work.length).collect();
-            let probing = Some(Probing { after, rate: Some(PROBES_PER_S), alone: false });
-            let open = Run { pace, probing, ..work.clone() };
-            steps.add(rate, &measured(&open, profile, stop.as_mut()).await?);
-            if knee::is_passed(&steps.done) {
+            let mut open = work.clone();
+            let mut outstanding_max = OUTSTANDING_MAX_DEFAULT;
+            let is_get_put = work.requests == Requests::GetPut;
+            if self.overload {
+                // Leave room for every request to time out, so that no arrival is skipped.
+                let room = f64::from(rate) * (work.timeout.as_secs_f64() * 2.0 + 1.0);
+                outstanding_max = (room as u32).min(OUTSTANDING_MAX);
+                // The worst case: many small clients, none of which sees enough errors to throttle.
+                open.insist = Some(rate) == highest;
+                open.aftermath = is_get_put;
+            } else if is_get_put {
+                let after = PROBED_MS.iter().copied().map(Duration::from_millis);
+                let after = after.filter(|after| *after < work.length).collect();
+                open.probing = Some(Probing { after, rate: Some(PROBES_PER_S), alone: false });
+            }
+            open.pace = Pace::Open(OpenLoop { rate, arrivals: Arrivals::Poisson, outstanding_max });
+            let report = measured(&open, profile, stop.as_mut()).await?;
+            steps.add(rate, &report);
+            if self.overload {
+                steps.overload.push(OverloadStep::of(&report));
+            } else if knee::is_passed(&steps.done) {
                 break;
             }
         }
@@ -231,6 +253,7 @@ async fn measured(
 struct Steps {
     done: Vec<SweepStep>,
     probes: Vec<Probes>,
+    overload: Vec<OverloadStep>,
 }
 
 impl Steps {
@@ -248,7 +271,7 @@ impl Steps {
             write_p99_ms: p99(writes),
             on_time: report.schedule.as_ref().is_some_and(|schedule| !schedule.slipped),
         });
-        self.probes.extend(report.probes.clone());
+        self.probes.push(report.probes.clone().unwrap_or_default());
     }
 
     /// What there is to say of a setting; nothing if no rate was measured.
@@ -268,6 +291,7 @@ impl Steps {
             may_fail: may_fail(quorum, view),
             on_front: false,
             steps: self.done,
+            overload: self.overload,
         })
     }
 }
@@ -309,6 +333,9 @@ fn may_fail(quorum: &Quorum, view: &View) -> MayFail {
 /// Of what a closed loop reaches. It waits for answers and so finds no more than about the peak; the last share is beyond.
 const SHARES: [f64; 7] = [0.25, 0.4, 0.55, 0.7, 0.85, 1.0, 1.2];
 
+/// The multiples of the closed-loop throughput for an overload sweep. The last one shows recovery.
+const OVERLOAD_SHARES: [f64; 5] = [0.5, 1.0, 2.0, 4.0, 0.5];
+
 /// When probes read after their write, in turn. A third of them at once, because that is a figure of its own.
 const PROBED_MS: [u64; 12] = [0, 1, 2, 0, 5, 10, 0, 20, 50, 0, 100, 200];
 
@@ -321,7 +348,7 @@ mod tests {
 
     fn over(n: &[u8], r: &[u8], w: &[u8]) -> Sweep {
         let (n, r, w) = (n.into(), r.into(), w.into());
-        Sweep { work: Run::default(), n, r, w, rates: Vec::new() }
+        Sweep { work: Run::default(), n, r, w, rates: Vec::new(), overload: false }
     }
 
     /// Which combinations are measured and which are skipped, for keys with three copies.

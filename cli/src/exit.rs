@@ -23,7 +23,7 @@ pub enum Exit {
     Timeout = 7,
     /// Refused because of what is stored.
     Conflict = 8,
-    /// `bench diff`: a figure got worse by more than `--fail-if` allows. `bench overload`: a criterion was missed.
+    /// `bench diff`: a figure got worse by more than `--fail-if` allows.
     Regression = 9,
     /// A node stopped because its storage failed.
     StorageFailed = 10,

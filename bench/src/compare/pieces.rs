@@ -77,10 +77,15 @@ fn two_sided(t: f64, freedom: f64) -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use rand::{SeedableRng, rngs::SmallRng};
+    use rand::{Rng as _, SeedableRng, rngs::SmallRng};
 
     use super::*;
-    use crate::report::example::normal;
+
+    /// Draws from the standard normal distribution (Box-Muller transform).
+    fn normal(rng: &mut SmallRng) -> f64 {
+        let (a, b): (f64, f64) = (1.0 - rng.random::<f64>(), rng.random());
+        (-2.0 * a.ln()).sqrt() * (std::f64::consts::TAU * b).cos()
+    }
 
     /// From the tables of Student's distribution.
     #[test]

@@ -25,6 +25,11 @@ impl Bucket {
     /// # Errors
     /// There is none of that name, or the run asks for what it does not have. Nothing was written.
     pub async fn find(run: &Run, client: &Client) -> Result<(Bucket, Run), RunError> {
+        let mut run = run.clone();
+        if let (None, Some((name, kind))) = (&run.bucket, run.requests.bucket()) {
+            super::create_bucket(client, (name, kind, None)).await?;
+            run.bucket = Some(name.into());
+        }
         let (bucket, run) = match &run.bucket {
             None => (Bucket { copies: client.view().bucket_n(), is_strong: false }, run.clone()),
             Some(name) => {
@@ -41,6 +46,12 @@ impl Bucket {
 impl Run {
     /// The run as it is carried out in this bucket.
     fn inside(&self, bucket: &Definition) -> Result<Run, SettingsError> {
+        let needed = self.requests.bucket().map(|(_, kind)| kind);
+        let is_plain = matches!(bucket.kind, Kind::Register | Kind::Strong);
+        if !needed.map_or(is_plain, |needed| needed == bucket.kind) {
+            let needed = needed.map_or("register or strong".into(), |kind| kind.to_string());
+            return Err(SettingsError::Kind { kind: bucket.kind, needed });
+        }
         match bucket.kind {
             Kind::Strong => {
                 let chosen = [
@@ -53,12 +64,11 @@ impl Run {
                     None => Ok(Run { shared_keys: true, ..self.clone() }),
                 }
             }
-            Kind::Register => {
+            _ => {
                 self.check_writers()?;
                 let quorum = bucket.properties.fill(&self.quorum, bucket.n);
                 Ok(Run { quorum, ..self.clone() })
             }
-            kind => Err(SettingsError::Kind { kind }),
         }
     }
 }

@@ -20,11 +20,11 @@ use crate::{
     staleness::history::Fate,
 };
 
-/// Reads up to so many of the keys that the run has written, spread over all, when nobody writes any more. Needs a `LocalSet`
+/// Reads up to [`KEYS_MAX`] of the keys that the run has written, spread over all, when nobody writes any more. Needs a `LocalSet`
 /// around it.
-pub(crate) async fn look(load: &Rc<Load>, keys_max: usize) -> Aftermath {
+pub(crate) async fn look(load: &Rc<Load>) -> Aftermath {
     let written = load.history.borrow().written();
-    let count = written.len().min(keys_max);
+    let count = written.len().min(KEYS_MAX);
     let mut open: Vec<u32> =
         (0..count).map(|index| written[index * written.len() / count]).collect();
     let began = Instant::now();
@@ -70,7 +70,7 @@ async fn read(load: Rc<Load>, key: u32) -> (u32, Option<(Context, Vec<Dot>)>) {
 }
 
 /// Most keys that are looked at after a run.
-pub(crate) const KEYS_MAX: usize = 1000;
+const KEYS_MAX: usize = 1000;
 const AT_A_TIME: usize = 32;
 /// Hints are delivered and owners compared within this time, unless there is much to do.
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -202,12 +202,12 @@ impl Timed {
 }
 
 /// Room for durations in microseconds.
-pub(crate) fn micros() -> Histogram<u64> {
+pub fn micros() -> Histogram<u64> {
     Histogram::new_with_bounds(1, LATENCY_MICROS_MAX, 3).expect("constant bounds")
 }
 
 /// Puts a duration in.
-pub(crate) fn record(histogram: &mut Histogram<u64>, duration: Duration) {
+pub fn record(histogram: &mut Histogram<u64>, duration: Duration) {
     histogram.saturating_record(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX));
 }
 

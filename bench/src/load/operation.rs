@@ -5,11 +5,14 @@ use atoll_client::NodeId;
 use bytes::Bytes;
 use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
 
-use crate::{KEYS_MAX, Through, load::shared::Load};
+use crate::{
+    KEYS_MAX, Requests, Through,
+    load::{shared::Load, typed::Request},
+};
 
 /// A session's dice.
 pub(crate) struct SeededRng {
-    session: u32,
+    pub session: u32,
     dice: SmallRng,
 }
 
@@ -29,6 +32,8 @@ pub(crate) enum Deed {
     Insert(Bytes),
     /// A read, and then a write that replaces what was found.
     ReadModifyWrite(u32, Option<NodeId>, Bytes),
+    /// A request of the counter, set, mget or transfers workload.
+    Typed(Request),
 }
 
 impl SeededRng {
@@ -39,6 +44,9 @@ impl SeededRng {
 
     /// The session's next operation.
     pub fn draw(&mut self, load: &Load) -> Operation {
+        if let Some(request) = Request::draw(load, self.session, &mut self.dice) {
+            return Operation { session: self.session, deed: Deed::Typed(request) };
+        }
         let (run, keys) = (&load.run, load.keys.borrow());
         let lot: f64 = self.dice.random(); // 0 to below 1
         let (reads, inserts) = (run.read_ratio, run.read_ratio + run.insert_ratio);
@@ -62,12 +70,18 @@ impl SeededRng {
 
     /// A write of this key.
     pub fn write(&mut self, key: u32, load: &Load) -> Operation {
-        Operation { session: self.session, deed: Deed::Update(key, self.value(load)) }
+        let deed = match Request::preload(load.run.requests, key) {
+            Some(request) => Deed::Typed(request),
+            None => Deed::Update(key, self.value(load)),
+        };
+        Operation { session: self.session, deed }
     }
 
     /// All keys that this session writes.
     pub fn own_keys(&self, load: &Load) -> impl Iterator<Item = u32> + use<> {
-        load.keys.borrow().all_of(self.session)
+        let has_counter = matches!(load.run.requests, Requests::Transfers { .. });
+        let counter = has_counter.then_some(load.run.keys + self.session);
+        counter.into_iter().chain(load.keys.borrow().all_of(self.session))
     }
 
     fn coordinator(&mut self, load: &Load) -> Option<NodeId> {

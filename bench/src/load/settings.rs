@@ -8,7 +8,7 @@ use atoll_ring::{Quorum, QuorumError};
 use atoll_wire::limits::{TIMEOUT_MS_MAX, VALUE_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
-use crate::{Arrivals, PROBE_AFTER_MAX, PROBE_RATE_MAX, Probing};
+use crate::{Arrivals, PROBE_AFTER_MAX, PROBE_RATE_MAX, Probing, Requests, load::transfers::GROUP};
 
 /// One benchmark run. `Run::default()` is half reads, half writes on 10,000 keys of 1 KiB for ten seconds.
 #[derive(Clone, Debug)]
@@ -21,8 +21,10 @@ pub struct Run {
     pub warmup: Duration,
     /// When operations are sent. Default a closed loop of [`CONCURRENCY_DEFAULT`].
     pub pace: Pace,
-    /// The bucket of all keys: its name, or `name@id`. It holds plain values: its kind is `register` or `strong`. Default the one
-    /// that every cluster has.
+    /// The kind of requests. Default gets and puts.
+    pub requests: Requests,
+    /// The bucket of all keys: its name, or `name@id`. Its kind must suit the requests. By default
+    /// plain values use the default bucket, and other requests a bucket that is created for them.
     pub bucket: Option<String>,
     /// How many keys there are. Default 10,000.
     pub keys: u32,
@@ -63,6 +65,8 @@ pub struct Run {
     pub probing: Option<Probing>,
     /// Whether a sample of the written keys is read from all owners at the end: is anything lost? Default no.
     pub aftermath: bool,
+    /// Whether to disable client-side throttling under overload. Default no.
+    pub insist: bool,
 }
 
 /// When operations are sent.
@@ -132,6 +136,7 @@ impl Default for Run {
             ops: None,
             warmup: Duration::from_secs(1),
             pace: Pace::Closed(None),
+            requests: Requests::GetPut,
             bucket: None,
             keys: 10_000,
             value_bytes: 1024,
@@ -150,6 +155,7 @@ impl Default for Run {
             history: None,
             probing: None,
             aftermath: false,
+            insist: false,
         }
     }
 }
@@ -230,10 +236,28 @@ impl Run {
         if self.timeout.is_zero() || self.timeout.as_millis() > u128::from(TIMEOUT_MS_MAX) {
             return Err(SettingsError::Timeout { max_ms: TIMEOUT_MS_MAX });
         }
+        self.check_requests()?;
         match self.bucket {
             Some(_) => Ok(()), // whether keys have a writer depends on what it is
             None => self.check_writers(),
         }
+    }
+
+    /// Rejects settings that the kind of requests does not support.
+    fn check_requests(&self) -> Result<(), SettingsError> {
+        let checks_versions = self.history.is_some() || self.probing.is_some() || self.aftermath;
+        Err(SettingsError::Workload(match self.requests {
+            Requests::GetPut => return Ok(()),
+            _ if checks_versions => "does not support --history, --aftermath or probes",
+            Requests::Transfers { accounts } if !(2..=GROUP).contains(&accounts.into()) => {
+                "needs 2 to 10 accounts per transfer"
+            }
+            Requests::Transfers { .. } if !self.keys.is_multiple_of(GROUP) => {
+                "needs a multiple of ten keys"
+            }
+            Requests::Transfers { .. } if !self.preload => "does not support --no-preload",
+            _ => return Ok(()),
+        }))
     }
 
     /// Refuses to divide a few keys among many writers.
@@ -367,13 +391,16 @@ pub enum SettingsError {
         /// What cannot be chosen, and why.
         why: &'static str,
     },
-    /// The load consists of plain values.
-    #[error(
-        "the bucket is of the kind {kind}, and the load writes plain values: register or strong"
-    )]
+    /// The workload does not support another setting.
+    #[error("this workload {0}")]
+    Workload(&'static str),
+    /// The bucket cannot store the values of the workload.
+    #[error("the bucket's kind is {kind}, but this workload needs {needed}")]
     Kind {
-        /// What its values are.
+        /// The bucket's kind.
         kind: Kind,
+        /// The kinds that the workload supports.
+        needed: String,
     },
 }
 

@@ -1,10 +1,6 @@
 //! What all workers of a run share: the keys, what is known of them, the clients, and where things are written down.
 
-use std::{
-    cell::{Cell, RefCell},
-    rc::Rc,
-    sync::Arc,
-};
+use std::{cell::RefCell, rc::Rc, sync::Arc};
 
 use atoll_check::{Levels, Op, What};
 use atoll_client::{Client, GetReply, Level, NodeId, Options, QuorumRequest, RequestError};
@@ -14,7 +10,7 @@ use rand::{Rng as _, RngCore as _, rngs::SmallRng};
 use tokio::time::Instant;
 
 use crate::{
-    History, Keys, Run,
+    History, Keys, Run, Transfers,
     load::{
         bucket::Bucket,
         contexts::KnownContexts,
@@ -43,8 +39,8 @@ pub(crate) struct Load {
     /// By key. Only the key's writer looks at it; unused when keys are shared.
     pub known: RefCell<Vec<KnownContexts>>,
     pub first_read: QuorumRequest,
-    /// Whether workers that begin now have everything sent, also what the client would hold back.
-    pub insists: Cell<bool>,
+    /// The running counts of the transfers workload.
+    pub transfers: RefCell<Transfers>,
     pub noise: Noise,
     /// In the names of the keys that no other run has.
     number: u32,
@@ -96,7 +92,7 @@ impl Load {
             first_read,
             noise,
             number: rand::random(),
-            insists: Cell::new(false),
+            transfers: RefCell::default(),
             record,
             run,
             bucket,
@@ -175,7 +171,7 @@ impl Load {
 }
 
 /// Where values are cut from: incompressible bytes, drawn once.
-pub(crate) struct Noise(Bytes);
+pub struct Noise(Bytes);
 
 impl Noise {
     /// For values of up to so many bytes.

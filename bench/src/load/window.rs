@@ -2,19 +2,22 @@
 
 use std::{cell::Cell, time::Duration};
 
-use tokio::{sync::Notify, time::Instant};
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep},
+};
 
 use crate::Run;
 
 /// Between which moments an operation must begin to be counted.
-pub(crate) struct Window {
-    pub begin: Instant,
+pub struct Window {
+    pub(crate) begin: Instant,
     /// It moves when the user interrupts, and when there were enough operations.
-    pub end: Cell<Instant>,
+    pub(crate) end: Cell<Instant>,
     /// How many more are wanted.
     left: Cell<u64>,
     /// Told when the last one has begun.
-    pub closed: Notify,
+    pub(crate) closed: Notify,
 }
 
 impl Window {
@@ -22,6 +25,24 @@ impl Window {
     pub fn new(begin: Instant, run: &Run) -> Window {
         let left = Cell::new(run.ops.unwrap_or(u64::MAX));
         Window { begin, end: Cell::new(begin + run.length), left, closed: Notify::new() }
+    }
+
+    /// Runs one worker of a closed loop until the window closes.
+    ///
+    /// `operation` receives the result of [`Window::counts`] and may return a time to pause.
+    pub async fn closed_loop(
+        &self,
+        mut operation: impl AsyncFnMut(Option<Duration>) -> Option<Duration>,
+    ) {
+        loop {
+            let now = Instant::now();
+            if now >= self.end.get() {
+                return;
+            }
+            if let Some(pause) = operation(self.counts(now)).await {
+                sleep(pause).await;
+            }
+        }
     }
 
     /// An operation begins at this moment. If it is counted: how long that is after the beginning. The last one that is wanted

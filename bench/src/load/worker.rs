@@ -37,17 +37,17 @@ use crate::{
 /// One of those who keep the cluster busy.
 pub(crate) struct Worker {
     pub load: Rc<Load>,
-    name: Names,
+    pub name: Names,
     must_show: Snapshot,
     expected: Expected,
-    options: Options,
+    pub options: Options,
     options_of_first_read: Options,
 }
 
 impl Worker {
     /// A worker with room for one operation.
     pub fn new(load: Rc<Load>) -> Worker {
-        let insist = load.insists.get();
+        let insist = load.run.insist;
         Worker {
             name: load.names(),
             must_show: Snapshot::default(),
@@ -60,19 +60,19 @@ impl Worker {
 
     /// The closed loop: reads and writes, one after the other, until the window closes.
     pub async fn work(mut self, mut chance: SeededRng, window: Rc<Window>) {
-        loop {
-            let now = Instant::now();
-            if now >= window.end.get() {
-                return;
-            }
-            let operation = chance.draw(&self.load);
-            let done = self.perform(operation, Due::Whenever, window.counts(now)).await;
-            if let Err(error) = done
-                && !is_conflict(&error)
-            {
-                sleep(pause(&error)).await;
-            }
-        }
+        let load = self.load.clone();
+        let mut client_session = load.client(chance.session).session().for_counting();
+        let operation = async |counts| {
+            let done = match chance.draw(&load) {
+                Operation { session, deed: Deed::Typed(request) } => {
+                    let client_session = Some(&mut client_session);
+                    self.send((session, request), client_session, Due::Whenever, counts).await
+                }
+                operation => self.perform(operation, Due::Whenever, counts).await,
+            };
+            done.err().filter(|error| !is_conflict(error)).map(|error| pause(&error))
+        };
+        window.closed_loop(operation).await;
     }
 
     /// Writes each of a session's keys once, whatever was there.
@@ -92,7 +92,7 @@ impl Worker {
                 self.perform(chance.write(key, &self.load), Due::Whenever, None).await
             {
                 if tries == PRELOAD_TRIES {
-                    let name = String::from_utf8_lossy(self.name.of(key)).into_owned();
+                    let name = String::from_utf8_lossy(&self.key_name(key)).into_owned();
                     return Err((name, error));
                 }
                 tries += 1;
@@ -124,6 +124,10 @@ impl Worker {
                 let turn = self.load.known.borrow_mut()[key as usize].begin();
                 let write = Write { session, key, value, replaces: Replaces::KnownContexts, turn };
                 self.write(write, due, counts).await
+            }
+            // Boxed to keep this future small for gets and puts.
+            Deed::Typed(request) => {
+                Box::pin(self.send((session, request), None, due, counts)).await
             }
             Deed::Insert(value) => self.insert(value, due, counts).await,
             Deed::ReadModifyWrite(key, via, value) => {

@@ -19,9 +19,9 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Distribution, Run};
+use crate::{Distribution, Requests, Run};
 
-/// A core workload of YCSB.
+/// A named workload: a core workload of YCSB, or one for a specific kind of request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Workload {
@@ -35,6 +35,14 @@ pub enum Workload {
     D,
     /// Half reads, half read-modify-writes.
     F,
+    /// Counter increments.
+    Counter,
+    /// Additions to sets of 100 elements.
+    Set,
+    /// Reads of 100 keys per request.
+    Mget,
+    /// 90 % transactions between two accounts, and 10 % snapshots that check the total.
+    Transfers,
 }
 
 /// A name that is no workload of ours.
@@ -46,36 +54,59 @@ pub enum NoWorkload {
     )]
     Scans,
     /// Anything else.
-    #[error("no workload {0:?}: there are a, b, c, d and f of YCSB")]
+    #[error(
+        "no workload {0:?}: there are a, b, c, d and f of YCSB, counter, set, mget and transfers"
+    )]
     Unknown(String),
 }
 
 impl Workload {
-    const ALL: [Workload; 5] = [Workload::A, Workload::B, Workload::C, Workload::D, Workload::F];
+    const YCSB: [Workload; 5] = [Workload::A, Workload::B, Workload::C, Workload::D, Workload::F];
 
     /// Lets the run be this workload: what is done how often, to which keys, and how large values are.
     pub fn set(self, run: &mut Run) {
         (run.read_ratio, run.insert_ratio, run.rmw_ratio) = match self {
             Workload::A => (0.5, 0.0, 0.0),
             Workload::B => (0.95, 0.0, 0.0),
-            Workload::C => (1.0, 0.0, 0.0),
+            Workload::C | Workload::Mget => (1.0, 0.0, 0.0),
             Workload::D => (0.95, 0.05, 0.0),
             Workload::F => (0.5, 0.0, 0.5),
+            Workload::Counter | Workload::Set => (0.0, 0.0, 0.0),
+            Workload::Transfers => (0.1, 0.0, 0.0),
         };
+        run.requests = match self {
+            Workload::Counter => Requests::Increment,
+            Workload::Set => Requests::SetAdd,
+            Workload::Mget => Requests::MultiGet,
+            Workload::Transfers => Requests::Transfers { accounts: 2 },
+            _ => Requests::GetPut,
+        };
+        if run.requests != Requests::GetPut {
+            (run.keys, run.value_bytes) = (1000, 100);
+            run.shared_keys |= self == Workload::Transfers;
+            return;
+        }
         run.distribution = match self {
-            Workload::A | Workload::B | Workload::C | Workload::F => Distribution::Scrambled,
             Workload::D => Distribution::Latest,
+            _ => Distribution::Scrambled,
         };
         (run.value_bytes, run.value_bytes_max) = (RECORD_BYTES, None);
     }
 
     /// Which workload a run is, whoever has set it so.
     pub fn of(run: &Run) -> Option<Workload> {
+        match run.requests {
+            Requests::GetPut => {}
+            Requests::Increment => return Some(Workload::Counter),
+            Requests::SetAdd => return Some(Workload::Set),
+            Requests::MultiGet => return Some(Workload::Mget),
+            Requests::Transfers { .. } => return Some(Workload::Transfers),
+        }
         let load = |run: &Run| {
             let mix = (run.read_ratio, run.insert_ratio, run.rmw_ratio);
             (mix, run.distribution, run.value_bytes, run.value_bytes_max)
         };
-        Workload::ALL.into_iter().find(|workload| {
+        Workload::YCSB.into_iter().find(|workload| {
             let mut same = run.clone();
             workload.set(&mut same);
             load(&same) == load(run)
@@ -96,6 +127,10 @@ impl FromStr for Workload {
             "d" => Ok(Workload::D),
             "e" => Err(NoWorkload::Scans),
             "f" => Ok(Workload::F),
+            "counter" => Ok(Workload::Counter),
+            "set" => Ok(Workload::Set),
+            "mget" => Ok(Workload::Mget),
+            "transfers" => Ok(Workload::Transfers),
             _ => Err(NoWorkload::Unknown(name.into())),
         }
     }
@@ -112,7 +147,8 @@ mod tests {
     #[test]
     fn a_run_knows_which_workload_it_is() {
         assert_eq!(Workload::of(&Run::default()), None);
-        for (name, workload) in ["a", "B", "ycsb-c", "YCSB-D", "f"].into_iter().zip(Workload::ALL) {
+        for (name, workload) in ["a", "B", "ycsb-c", "YCSB-D", "f"].into_iter().zip(Workload::YCSB)
+        {
             assert_eq!(name.parse(), Ok(workload));
             let mut run = Run::default();
             workload.set(&mut run);

@@ -1,6 +1,6 @@
-//! The latencies that the model's paper used, and what it printed.
+//! The latencies that the model's paper used.
 //!
-//! Bailis and others, VLDB 2012, table 3 (the fits) and table 4 (the results). LinkedIn's are from machines with solid
+//! Bailis and others, VLDB 2012, table 3. LinkedIn's are from machines with solid
 //! state and with spinning disks, Yammer's from Riak; the last set is invented: one replica in each of three places.
 
 use std::fmt;
@@ -76,15 +76,6 @@ impl Set {
         }
     }
 
-    /// The steps in which the paper looked for t-visibility, in milliseconds.
-    pub fn step_ms(self) -> f64 {
-        match self {
-            Set::LnkdSsd => 0.01,
-            Set::LnkdDisk | Set::Wan => 0.1,
-            Set::Ymmr => 1.0,
-        }
-    }
-
     /// The word for settings.
     pub fn word(self) -> &'static str {
         match self {
@@ -143,52 +134,3 @@ impl World for Published {
         }
     }
 }
-
-/// A row of the paper's table 4: three replicas, milliseconds at 99.9 %.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Printed {
-    /// The latencies.
-    pub set: Set,
-    /// Answers that a read waited for.
-    pub r: u8,
-    /// Acknowledgements that a write waited for.
-    pub w: u8,
-    /// Latency of reads.
-    pub read_ms: f64,
-    /// Latency of writes.
-    pub write_ms: f64,
-    /// After which 99.9 % of reads are fresh, as its method found it, see [`first_crossing`](crate::first_crossing).
-    pub fresh_ms: f64,
-}
-
-const fn row(set: Set, r: u8, w: u8, [read_ms, write_ms, fresh_ms]: [f64; 3]) -> Printed {
-    Printed { set, r, w, read_ms, write_ms, fresh_ms }
-}
-
-/// The paper's table 4.
-pub const PRINTED: [Printed; 24] = [
-    row(Set::LnkdSsd, 1, 1, [0.66, 0.66, 1.85]),
-    row(Set::LnkdSsd, 1, 2, [0.66, 1.63, 1.79]),
-    row(Set::LnkdSsd, 2, 1, [1.63, 0.65, 0.0]),
-    row(Set::LnkdSsd, 2, 2, [1.62, 1.64, 0.0]),
-    row(Set::LnkdSsd, 3, 1, [4.14, 0.65, 0.0]),
-    row(Set::LnkdSsd, 1, 3, [0.65, 4.09, 0.0]),
-    row(Set::LnkdDisk, 1, 1, [0.66, 10.99, 45.5]),
-    row(Set::LnkdDisk, 1, 2, [0.65, 20.97, 43.3]),
-    row(Set::LnkdDisk, 2, 1, [1.63, 10.9, 13.6]),
-    row(Set::LnkdDisk, 2, 2, [1.64, 20.96, 0.0]),
-    row(Set::LnkdDisk, 3, 1, [4.12, 10.89, 0.0]),
-    row(Set::LnkdDisk, 1, 3, [0.65, 112.65, 0.0]),
-    row(Set::Ymmr, 1, 1, [5.58, 10.83, 1364.0]),
-    row(Set::Ymmr, 1, 2, [5.61, 427.12, 1352.0]),
-    row(Set::Ymmr, 2, 1, [32.6, 10.73, 202.0]),
-    row(Set::Ymmr, 2, 2, [33.18, 428.11, 0.0]),
-    row(Set::Ymmr, 3, 1, [219.27, 10.79, 0.0]),
-    row(Set::Ymmr, 1, 3, [5.63, 1870.86, 0.0]),
-    row(Set::Wan, 1, 1, [3.4, 55.12, 113.0]),
-    row(Set::Wan, 1, 2, [3.4, 167.64, 0.0]),
-    row(Set::Wan, 2, 1, [151.3, 56.36, 30.2]),
-    row(Set::Wan, 2, 2, [151.31, 167.72, 0.0]),
-    row(Set::Wan, 3, 1, [153.86, 55.19, 0.0]),
-    row(Set::Wan, 1, 3, [3.44, 241.55, 0.0]),
-];

@@ -4,10 +4,9 @@ use super::{
     axis::{Axis, Scale},
     drawing::{Anchor, Drawing},
     figure::{Figure, Room},
-    html::Table,
 };
 use crate::{
-    Report,
+    Report, Table,
     format::{grouped, percent},
 };
 

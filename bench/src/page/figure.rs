@@ -9,8 +9,9 @@ use std::fmt::{self, Display, Formatter};
 use super::{
     axis::Axis,
     drawing::{Anchor, Drawing, Shape},
-    html::{Escaped, Table},
+    html::{Escaped, Html},
 };
+use crate::Table;
 
 /// One of some things that are drawn alike. Its class gives it colour and line, its shape marks its points.
 #[derive(Clone, Copy, Debug)]
@@ -131,6 +132,6 @@ impl Display for Figure {
         out.write_str(&wide.svg("wide", title))?;
         out.write_str(&narrow.svg("narrow", title))?;
         writeln!(out, "<figcaption>{}</figcaption>", Escaped(caption))?;
-        writeln!(out, "<details><summary>The numbers</summary>{table}</details></figure>")
+        writeln!(out, "<details><summary>The numbers</summary>{}</details></figure>", Html(table))
     }
 }

@@ -9,10 +9,9 @@ use super::{
     axis::{Axis, Scale},
     drawing::{Anchor, Drawing, Point, Shape},
     figure::{Figure, Room, Series, columns, cut, rungs},
-    html::Table,
 };
 use crate::{
-    FreshAfter, Probed, Report,
+    FreshAfter, Probed, Report, Table,
     format::{fresh_percent, grouped, percent, time},
 };
 

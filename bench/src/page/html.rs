@@ -2,6 +2,8 @@
 
 use std::fmt::{self, Display, Formatter};
 
+use crate::Table;
+
 /// A text as it may stand between tags and in attributes.
 pub struct Escaped<'a>(pub &'a str);
 
@@ -25,30 +27,17 @@ impl Display for Escaped<'_> {
     }
 }
 
-/// Rows under headings. The first cell of a row is its name.
-#[derive(Clone, Debug, Default)]
-pub struct Table {
-    pub headings: Vec<String>,
-    pub rows: Vec<Vec<String>>,
-}
+/// Displays a table as HTML.
+pub struct Html<'a>(pub &'a Table);
 
-impl Table {
-    pub fn new<const N: usize>(headings: [&str; N], rows: Vec<[String; N]>) -> Table {
-        Table {
-            headings: headings.map(str::to_owned).to_vec(),
-            rows: rows.into_iter().map(Vec::from).collect(),
-        }
-    }
-}
-
-impl Display for Table {
+impl Display for Html<'_> {
     fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
         out.write_str("<div class=\"scroll\"><table><thead><tr>")?;
-        for heading in &self.headings {
+        for heading in &self.0.headings {
             write!(out, "<th scope=\"col\">{}</th>", Escaped(heading))?;
         }
         out.write_str("</tr></thead><tbody>")?;
-        for row in &self.rows {
+        for row in &self.0.rows {
             out.write_str("<tr>")?;
             for (index, cell) in row.iter().enumerate() {
                 match index {

@@ -5,10 +5,9 @@ use super::{
     axis::{Axis, Scale},
     drawing::{Drawing, Point, Shape},
     figure::{Figure, READS, Room, Series, WRITES, columns, rungs},
-    html::Table,
 };
 use crate::{
-    Latencies, Report,
+    Latencies, Report, Table,
     format::{milliseconds, time},
 };
 

@@ -8,10 +8,9 @@ use super::{
     axis::{Axis, Scale},
     drawing::{Anchor, Drawing, Point},
     figure::{Figure, READS, Room, WRITES, rungs},
-    html::Table,
 };
 use crate::{
-    FaultBand, Report, Span,
+    Report, Span, Table,
     format::{grouped, grouped_rate, milliseconds, percent, time},
 };
 
@@ -82,7 +81,7 @@ pub fn figure(report: &Report) -> Option<Figure> {
         caption += &format!(" At 0 all the time, and not drawn: {}.", flat.join("; "));
     }
     for (letter, fault) in letters().zip(&report.faults) {
-        caption += &format!(" {letter}: {}.", said(fault));
+        caption += &format!(" {letter}: {fault}.");
     }
     Some(Figure {
         title: "How the run went".into(),
@@ -96,13 +95,6 @@ pub fn figure(report: &Report) -> Option<Figure> {
 
 fn letters() -> impl Iterator<Item = char> {
     ('A'..='Z').cycle()
-}
-
-fn said(fault: &FaultBand) -> String {
-    let FaultBand { from_s, to_s, what, agreement } = fault;
-    let until = to_s.map_or("the end".to_owned(), |to_s| format!("{to_s:.1} s"));
-    let agreed = agreement.map_or(String::new(), |agreement| format!("; {agreement}"));
-    format!("{what}, from {from_s:.1} s to {until}{agreed}")
 }
 
 fn spans_max(room: Room) -> usize {
@@ -139,7 +131,7 @@ fn draw(report: &Report, room: Room) -> Drawing {
     for (letter, fault) in letters().zip(&report.faults) {
         let (from, to) = (x.at(fault.from_s), x.at(fault.to_s.unwrap_or(report.seconds)));
         let size = ((to - from).max(2.0), bottom - top + 18.0);
-        drawing.bar("fault", (from, top - 18.0), size, &said(fault));
+        drawing.bar("fault", (from, top - 18.0), size, &fault.to_string());
         let middle = (f64::midpoint(from, to), top - 22.0);
         drawing.text("letter", middle, Anchor::Middle, &letter.to_string());
     }

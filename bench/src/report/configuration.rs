@@ -14,7 +14,6 @@ pub struct Configuration {
     /// How long was to be measured, at most.
     pub length_s: f64,
     /// After how many operations it was to end before that; `None`: however many there were.
-    #[serde(default)]
     pub ops: Option<u64>,
     /// How long the load ran before.
     pub warmup_s: f64,
@@ -38,21 +37,17 @@ pub struct Configuration {
     pub connections: u32,
     /// Keys there were.
     pub keys: u32,
-    /// Which workload of YCSB that is; `None`: one of its own.
-    #[serde(default)]
+    /// The named workload that these settings match, if any.
     pub workload: Option<Workload>,
     /// Bytes of a value, or of the smallest.
     pub value_bytes: usize,
     /// Bytes of the largest value; `None` if all were alike.
-    #[serde(default)]
     pub value_bytes_max: Option<usize>,
     /// Share of operations that were reads.
     pub read_ratio: f64,
     /// Share that wrote a new key.
-    #[serde(default)]
     pub insert_ratio: f64,
     /// Share that read a key and then replaced what they had found.
-    #[serde(default)]
     pub rmw_ratio: f64,
     /// How keys were drawn.
     pub distribution: Distribution,

@@ -11,14 +11,11 @@ pub struct Probes {
     /// By time, ascending.
     pub after: Vec<Probed>,
     /// Probes without a result: the write or the read failed, or the answer could not be judged.
-    #[serde(default)]
     pub failed: u64,
     /// Probes that were due and not begun, because too many were under way.
-    #[serde(default)]
     pub skipped: u64,
     /// Single probes, in the order in which they ended: the first thousand, and of the later ones those that were stale,
     /// three times as many in all.
-    #[serde(default)]
     pub log: Vec<Probe>,
 }
 

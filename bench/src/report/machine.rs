@@ -37,7 +37,7 @@ impl Machine {
 }
 
 /// CPU time of this process so far, user and system. To 10 ms.
-pub(crate) fn cpu_time() -> Option<Duration> {
+pub fn cpu_time() -> Option<Duration> {
     ticks(&std::fs::read_to_string("/proc/self/stat").ok()?)
         .map(|ticks| Duration::from_millis(ticks * 1000 / TICKS_PER_SECOND))
 }

@@ -48,6 +48,9 @@ pub struct NodeUse {
     pub hints: i64,
     /// Hints that it could not keep because of a bound.
     pub hints_refused: u64,
+    /// The larger of its resident memory before and after the run. Not saved with the report.
+    #[serde(skip)]
+    pub resident_bytes: u64,
 }
 
 /// Every node's answer, or why there is none.
@@ -123,6 +126,7 @@ impl NodeUse {
             repaired: more(|status| status.repaired),
             hints: after.hints.cast_signed() - before.hints.cast_signed(),
             hints_refused: more(|status| status.hints_refused),
+            resident_bytes: before.resident_bytes.max(after.resident_bytes),
         })
     }
 }

@@ -61,6 +61,15 @@ pub struct Agreement {
     pub after_s: Option<f64>,
 }
 
+impl fmt::Display for FaultBand {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let FaultBand { from_s, to_s, what, agreement } = self;
+        let until = to_s.map_or("the end".to_owned(), |to_s| format!("{to_s:.1} s"));
+        write!(out, "{what}, from {from_s:.1} s to {until}")?;
+        agreement.map_or(Ok(()), |agreement| write!(out, "; {agreement}"))
+    }
+}
+
 impl fmt::Display for Agreement {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Agreement { looked, differed, after_s } = self;

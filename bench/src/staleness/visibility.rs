@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 /// Judged reads by the time since the newest acknowledgement of their key.
 #[derive(Clone, Debug)]
-pub(crate) struct Visibility {
+pub struct Visibility {
     /// In microseconds, ascending. Bucket `i` ends below bound `i`; the last bucket has no end.
     bounds: Vec<u64>,
     buckets: Vec<Counts>,

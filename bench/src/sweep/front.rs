@@ -109,6 +109,7 @@ mod tests {
             may_fail: MayFail { read: Some(3 - r), write: Some(3 - w), without_loss: w - 1 },
             on_front: false,
             steps: vec![knee],
+            overload: Vec::new(),
         }
     }
 

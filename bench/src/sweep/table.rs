@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Cluster, Distribution, FreshFrom, Machine, Probed};
+use crate::{Cluster, Distribution, FreshFrom, Machine, OverloadStep, Probed};
 
 /// Name and version of the document's form. Fields may be added under it, and none is removed or changes its meaning.
 pub const SWEEP_SCHEMA: &str = "atoll.bench-sweep/v1";
@@ -67,8 +67,18 @@ pub struct SweepRow {
     pub may_fail: MayFail,
     /// Whether no other row is better in one respect and as good in all others.
     pub on_front: bool,
-    /// All rates that were tried, ascending; the knee is among them.
+    /// All rates that were tried, in order; the knee is among them.
     pub steps: Vec<SweepStep>,
+    /// The details of each step of an overload sweep; omitted for other sweeps.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub overload: Vec<OverloadStep>,
+}
+
+impl SweepRow {
+    /// Returns the setting as text: `n=3 r=2 w=2`.
+    pub(crate) fn name(&self) -> String {
+        format!("n={} r={} w={}", self.n, self.r, self.w)
+    }
 }
 
 /// One rate under one setting.
@@ -111,6 +121,5 @@ pub struct SweepSkipped {
     /// Why not.
     pub why: String,
     /// Whether it could be, and its load has failed.
-    #[serde(default)]
     pub failed: bool,
 }

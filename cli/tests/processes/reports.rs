@@ -1,4 +1,4 @@
-//! `atoll bench show`, `diff` and `trend`: what can be done with saved reports, without any cluster.
+//! `atoll bench show` and `diff`: what can be done with saved reports, without any cluster.
 
 use std::{fs, path::Path, process::Command};
 
@@ -110,18 +110,20 @@ fn a_limit_that_is_exceeded_ends_with_9() {
     assert!(code == 9 && said.contains("no such figure"), "nothing was read: {code} {said}");
 }
 
-/// Runs that can be compared are one trend, others another; what cannot be read is named and left out.
 #[test]
-fn a_folder_tells_its_trends() {
+fn diff_of_three_reports_lists_each_run_and_its_settings() {
     let folder = tempfile::tempdir().unwrap();
     saved(folder.path());
-    let (code, said, left_out) = bench(folder.path(), &["trend", ".", "-o", "json"]);
+    let diff =
+        |more: &[&str]| bench(folder.path(), &[&["diff", "a.json", "b.json"], more].concat());
+    let (code, said, _) = diff(&["c.json", "-o", "json"]);
     assert_eq!(code, 0);
-    let trends: Value = serde_json::from_str(&said).expect("a document");
-    let runs = |trend: &Value| trend["runs"].as_array().expect("a list").len();
-    let trends = trends["trends"].as_array().expect("a list");
-    assert_eq!(trends.iter().map(runs).collect::<Vec<_>>(), [2, 1]);
-    assert!(left_out.contains("later.json"), "{left_out}");
-    let empty = tempfile::tempdir().unwrap();
-    assert_eq!(bench(empty.path(), &["trend", "."]).0, 2);
+    let trend: Value = serde_json::from_str(&said).expect("a document");
+    let runs = trend["runs"].as_array().expect("a list");
+    let settings: Value = runs.iter().map(|run| run["settings"].clone()).collect();
+    assert_eq!(settings, json!([[], [], ["r: 1"]]));
+    assert!(diff(&["c.json"]).1.contains("r: 1"));
+    let (code, _, said) = diff(&["later.json"]);
+    assert!(code == 2 && said.contains("later.json"), "{said}");
+    assert_eq!(diff(&["c.json", "--fail-if", "ops<-3%"]).0, 2);
 }

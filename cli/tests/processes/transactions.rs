@@ -26,10 +26,14 @@ fn no_money_is_lost_while_a_node_dies() {
     let testnet = with_buckets(15_700);
     let transfers = [
         "bench",
+        "run",
+        "--workload",
         "transfers",
+        "-c",
+        "32",
         "--bucket",
         "bank",
-        "--accounts",
+        "--keys",
         "100",
         "--for",
         "8s",
@@ -45,8 +49,29 @@ fn no_money_is_lost_while_a_node_dies() {
     let output = clients.wait_with_output().expect("it ran");
     assert!(output.status.success(), "{output:?}");
     let report: Value = serde_json::from_slice(&output.stdout).expect("a document");
-    assert!(report["transfers"].as_u64() > Some(0) && report["snapshots"].as_u64() > Some(0));
+    assert!(report["writes"]["count"].as_u64() > Some(0));
+    let report = &report["transfers"];
+    assert!(report["acknowledged"].as_u64() > Some(0) && report["snapshots"].as_u64() > Some(0));
     assert_eq!((&report["sum"], &report["wrong"]), (&10_000.into(), &Value::Array(Vec::new())));
+}
+
+#[test]
+fn counter_set_and_mget_workloads_send_their_requests() {
+    let testnet = Testnet::up(3, 19_870);
+    let run = |workload: &str, pace: [&str; 2]| {
+        let load = ["bench", "run", "--ops", "200", "--warmup", "0s", "--keys", "64", "-o", "json"];
+        let options = ["--timeout", "30s", "--workload", workload];
+        let output = testnet.command(&[&load[..], &options, &pace].concat()).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        let report: Value = serde_json::from_slice(&output.stdout).expect("a document");
+        assert_eq!(report["configuration"]["workload"], workload);
+        [&report["reads"], &report["writes"]].map(|it| it["count"].as_u64().expect("a count"))
+    };
+    assert_eq!(run("counter", ["-c", "4"]), [0, 200]);
+    assert_eq!(run("set", ["--rate", "200"]), [0, 200]);
+    assert_eq!(run("mget", ["-c", "2"]), [200, 0]);
+    let get = |bucket| testnet.run(&["get", "bench:0000000063", "--bucket", bucket]).code;
+    assert_eq!([get("bench-counter"), get("bench-set")], [0, 0]);
 }
 
 /// Each `atoll tx` is a new process, which has heard of nothing. After its nodes were restarted a key that had often been changed took none of their

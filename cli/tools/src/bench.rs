@@ -17,19 +17,13 @@ use crate::{
 };
 
 mod diff;
-mod kinds;
 pub mod model;
-mod overload;
-mod peers;
 mod print;
 mod run;
 mod sheet;
 mod show;
 mod sweep;
-mod transfers;
-mod trend;
-mod units;
-mod words;
+mod workload;
 
 /// Measure throughput, latency and stale reads.
 #[derive(Debug, Subcommand)]
@@ -40,30 +34,15 @@ pub enum BenchCommand {
     /// Print a saved report again, or draw it
     #[command(after_help = show::HELP)]
     Show(show::ShowArgs),
-    /// Which n, r and w to choose: the same work under many settings
+    /// Run a workload at increasing rates, to choose n, r and w or to test overload
     #[command(after_help = sweep::HELP)]
     Sweep(sweep::SweepArgs),
-    /// What has changed from one saved report to another, and whether it is more than chance
+    /// Compare two saved reports, or list the figures of several
     #[command(after_help = diff::HELP)]
     Diff(diff::DiffArgs),
-    /// How the figures of many saved reports went over time
-    #[command(after_help = trend::HELP)]
-    Trend(trend::TrendArgs),
-    /// What counters and sets cost beside a plain durable put, and many keys beside single ones
-    #[command(after_help = kinds::HELP)]
-    Kinds(kinds::KindsArgs),
-    /// Transactions between accounts: how many, how fast, and whether any money is lost
-    #[command(after_help = transfers::HELP)]
-    Transfers(transfers::TransfersArgs),
-    /// The same work on other stores, in turns: Cassandra or Scylla, etcd, Redis
-    #[command(after_help = peers::HELP)]
-    Peers(peers::PeersArgs),
     /// How fresh and how fast reads would be, reckoned from how long messages take
     #[command(after_help = model::HELP)]
     Model(model::ModelArgs),
-    /// What becomes of the cluster at twice and four times the load that it can bear
-    #[command(after_help = overload::HELP)]
-    Overload(overload::OverloadArgs),
 }
 
 /// Runs one of them.
@@ -77,14 +56,7 @@ pub async fn run(
         BenchCommand::Show(args) => show::show(&args, format),
         BenchCommand::Sweep(args) => sweep::sweep(args, cluster, format).boxed_local().await,
         BenchCommand::Diff(args) => diff::diff(&args, format),
-        BenchCommand::Trend(args) => trend::trend(&args, format),
-        BenchCommand::Kinds(args) => kinds::kinds(args, cluster, format).boxed_local().await,
-        BenchCommand::Transfers(args) => {
-            transfers::transfers(args, cluster, format).boxed_local().await
-        }
-        BenchCommand::Peers(args) => peers::peers(args, cluster, format).boxed_local().await,
         BenchCommand::Model(args) => model::model(&args, cluster, format).boxed_local().await,
-        BenchCommand::Overload(args) => overload::run(args, cluster, format).boxed_local().await,
     }
 }
 
@@ -112,6 +84,7 @@ pub fn failed(error: RunError) -> Failed {
                 .hint("a disk with more room: about 300 bytes are written per operation"),
             _ => Failed::new(Exit::Refused, what),
         },
+        RunError::Verify(ref error) => Failed::new(receipt::failure(Asked::Read, error).exit, what),
         RunError::NoBucket(ref error) | RunError::Bucket { ref error, .. } => {
             Failed::new(receipt::failure(Asked::Write, error).exit, what)
         }

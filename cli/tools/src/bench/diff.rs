@@ -1,10 +1,13 @@
 //! `atoll bench diff`: what has changed from one saved report to another.
 
-use std::path::PathBuf;
+use std::{
+    path::PathBuf,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use atoll_bench::{
-    Compared, Diff, Finding, Limit, Unit,
-    format::{grouped_rate, milliseconds, percent},
+    Compared, Diff, Finding, Limit, Trend, Unit,
+    format::{grouped_rate, milliseconds, percent, sparkline},
 };
 use clap::Args;
 
@@ -17,10 +20,9 @@ use crate::{
 /// What to compare.
 #[derive(Debug, Args)]
 pub struct DiffArgs {
-    /// The report of before
-    before: PathBuf,
-    /// The report of after
-    after: PathBuf,
+    /// Saved reports: two (before and after) to compare them, or more to list them by start time
+    #[arg(value_name = "REPORT", required = true, num_args = 2..)]
+    reports: Vec<PathBuf>,
     /// End with 9 if a figure gets worse by more, such as 'p99>+5%,stale>+0.1pp'; % of what it was, pp for shares, or ms
     #[arg(long, value_name = "LIMITS", value_delimiter = ',')]
     fail_if: Vec<Limit>,
@@ -30,6 +32,7 @@ pub const HELP: &str = "\
 Examples:
   atoll bench diff before.json after.json
   atoll bench diff before.json after.json --fail-if 'p99>+5%,stale>+0.1pp,ops<-3%'
+  atoll bench diff runs/*.json                    one row for each run, oldest first
 
 A change is called one if it is large enough to matter (5 % of a rate or latency, 0.1 points of a share) and
 chance alone would make it in less than one of a hundred comparisons. Seconds that follow each other are
@@ -48,7 +51,8 @@ pub fn diff(args: &DiffArgs, format: Format) -> Result<(), Failed> {
         let what = format!("{unknown}: there is no figure {:?} in this unit", unknown.figure);
         return Err(Failed::new(Exit::Refused, what).hint(Diff::names().join(", ")));
     }
-    let diff = Diff::of(&show::read(&args.before)?, &show::read(&args.after)?);
+    let [before, after] = &args.reports[..] else { return trend(args, format) };
+    let diff = Diff::of(&show::read(before)?, &show::read(after)?);
     match format {
         Format::Json => output::json(&diff),
         Format::Plain => {
@@ -70,6 +74,51 @@ pub fn diff(args: &DiffArgs, format: Format) -> Result<(), Failed> {
         nothing if nothing.is_empty() => Ok(()),
         said => Err(Failed::new(Exit::Regression, said)),
     }
+}
+
+/// The columns of a trend: the figure's name, its heading and its unit.
+const TREND_COLUMNS: [(&str, &str, Unit); 7] = [
+    ("ops", "ops/s", Unit::PerSecond),
+    ("reads.p50", "reads p50 ms", Unit::Milliseconds),
+    ("reads.p99", "p99", Unit::Milliseconds),
+    ("writes.p50", "writes p50 ms", Unit::Milliseconds),
+    ("writes.p99", "p99", Unit::Milliseconds),
+    ("stale", "stale %", Unit::Share),
+    ("failed", "failed %", Unit::Share),
+];
+
+/// Prints one row for each of more than two reports.
+fn trend(args: &DiffArgs, format: Format) -> Result<(), Failed> {
+    if !args.fail_if.is_empty() {
+        return Err(Failed::refused("--fail-if requires exactly two reports"));
+    }
+    let read = |path: &PathBuf| Ok((path.display().to_string(), show::read(path)?));
+    let trend = Trend::of(args.reports.iter().map(read).collect::<Result<_, Failed>>()?);
+    let mut rows = Vec::new();
+    for run in &trend.runs {
+        let began = run.began_unix_s.map(|at| UNIX_EPOCH + Duration::from_secs(at));
+        let began =
+            began.map_or("-".into(), |at| humantime::format_rfc3339_seconds(at).to_string());
+        let mut row = vec![run.name.clone(), began, run.version.clone()];
+        row.extend(TREND_COLUMNS.map(|(figure, _, unit)| {
+            run.figures.get(figure).map_or("-".into(), |value| shown(unit, *value))
+        }));
+        row.push(run.settings.join("; "));
+        rows.push(row);
+    }
+    if format == Format::Table {
+        // Only the last twelve runs, to keep the columns narrow.
+        let last = &trend.runs[trend.runs.len().saturating_sub(12)..];
+        let mut row = vec![String::new(); 3];
+        row.extend(TREND_COLUMNS.map(|(figure, ..)| {
+            sparkline(&last.iter().map(|run| run.figures.get(figure).copied()).collect::<Vec<_>>())
+        }));
+        rows.push(row);
+    }
+    let figures = TREND_COLUMNS.map(|(_, heading, _)| heading);
+    let headings = [&["", "began", "version"][..], &figures, &["other settings"]].concat();
+    output::table(format, &trend, &headings, rows, "");
+    Ok(())
 }
 
 fn table(diff: &Diff) {

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use atoll_bench::{
-    Asks, Expected, Heard, NothingMeasured, PRINTED, Printed, Published, Reader, Safety, Set,
-    Setting, World, expect, first_crossing, usual_patience,
+    Asks, Expected, Heard, NothingMeasured, Published, Reader, Safety, Set, Setting, World, expect,
+    parse::count, usual_patience,
 };
 use clap::{Args, ValueEnum};
 use rand::{SeedableRng as _, rngs::SmallRng};
 use serde::Serialize;
 
-use super::units::count;
 use crate::{
     exit::{Exit, Failed},
     output::{self, Format},
@@ -21,14 +20,11 @@ use crate::{
 #[derive(Debug, Args)]
 pub struct ModelArgs {
     /// A published set of latencies
-    #[arg(long, value_enum, required_unless_present_any = ["table", "live"])]
+    #[arg(long, value_enum, required_unless_present = "live")]
     set: Option<SetName>,
     /// The running cluster: what its nodes have measured of each other lately
-    #[arg(long, conflicts_with_all = ["set", "table", "first_crossing"])]
+    #[arg(long, conflicts_with = "set")]
     live: bool,
-    /// The whole table of the model's paper, its figures beside ours
-    #[arg(long, conflicts_with_all = ["set", "n", "r", "w", "ask"])]
-    table: bool,
     /// Replicas of a key [default: 3; with --live those of the cluster]
     #[arg(short, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=16))]
     n: Option<u8>,
@@ -47,9 +43,6 @@ pub struct ModelArgs {
     /// Draw the same times as another run with this seed
     #[arg(long, value_name = "NUMBER", default_value_t = 1)]
     seed: u64,
-    /// Add the time to 99.9 % fresh as the paper's search found it: too low, and what it printed
-    #[arg(long)]
-    first_crossing: bool,
 }
 
 /// The published sets.
@@ -82,14 +75,13 @@ Examples:
   atoll bench model --set lnkd-disk -r 1 -w 1       one of them, with its curve
   atoll bench model --set wan -n 5 --ask hedged     if reads ask only whom they need
   atoll bench model --live                          the running cluster, as it is just now
-  atoll bench model --table --trials 10M            the published table, and what we get
 
 The model is WARS (Bailis and others, \"Probabilistically bounded staleness\", VLDB 2012). `fresh at
 once` is the share of reads that show a write although they are sent the moment it is acknowledged;
 `99.9 % after` how long one has to wait for so many. It knows of no repair and no failure. --live
 asks the nodes for the latencies that they measure all the time; they know only what there was
 traffic for. The paper's search for that time stopped at the first lucky step, so its figures are
-5 to 13 % lower than the exact ones: --table shows both.";
+5 to 13 % lower than the exact ones.";
 
 /// A setting and what to expect of it, in milliseconds.
 #[derive(Debug, Serialize)]
@@ -106,21 +98,18 @@ struct Row {
     fresh_at_once: f64,
     fresh_99_after_ms: f64,
     fresh_99_9_after_ms: f64,
-    /// As the paper's search would have found it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    first_crossing_ms: Option<f64>,
     /// P(fresh | t): pairs of milliseconds and share.
     curve: Vec<(f64, f64)>,
 }
 
 #[derive(Serialize)]
-struct Document<'a, R> {
+struct Document<'a> {
     schema: &'static str,
     source: &'a str,
     n: u8,
     trials: u32,
     seed: u64,
-    rows: &'a [R],
+    rows: &'a [Row],
 }
 
 const SCHEMA: &str = "atoll.model/v1";
@@ -133,14 +122,10 @@ pub async fn model(args: &ModelArgs, cluster: Option<&str>, format: Format) -> R
     if args.live {
         return live(args, cluster, format).await;
     }
-    let Some(set) = args.set.map(Set::from) else {
-        table(args, format);
-        return Ok(());
-    };
+    let set = Set::from(args.set.expect("required unless --live is given"));
     let n = args.n.unwrap_or(3);
     let settings = args.settings(n)?;
-    let crossing = args.first_crossing.then(|| set.step_ms());
-    let rows = args.reckon(&Published { set, n }, settings, Whom::All, crossing);
+    let rows = args.reckon(&Published { set, n }, settings, Whom::All);
     print(args, set.word(), n, &rows, format);
     Ok(())
 }
@@ -159,7 +144,7 @@ async fn live(args: &ModelArgs, cluster: Option<&str>, format: Format) -> Result
     }
     let settings = args.settings(n)?;
     let world = heard.world(&view, n, Safety::Durable, Reader::Owner).map_err(unmeasured)?;
-    let rows = args.reckon(&world, settings, Whom::Hedged, None);
+    let rows = args.reckon(&world, settings, Whom::Hedged);
     print(args, &format!("measured by {} nodes", heard.nodes()), n, &rows, format);
     Ok(())
 }
@@ -185,13 +170,7 @@ impl ModelArgs {
         Ok(r.flat_map(|r| w.clone().map(move |w| (r, w))).collect())
     }
 
-    fn reckon(
-        &self,
-        world: &impl World,
-        settings: Vec<(u8, u8)>,
-        usually: Whom,
-        crossing_step_ms: Option<f64>,
-    ) -> Vec<Row> {
+    fn reckon(&self, world: &impl World, settings: Vec<(u8, u8)>, usually: Whom) -> Vec<Row> {
         let mut dice = SmallRng::seed_from_u64(self.seed);
         let asks = match self.ask.unwrap_or(usually) {
             Whom::All => Asks::All,
@@ -201,13 +180,13 @@ impl ModelArgs {
         let settings: Vec<Setting> =
             settings.into_iter().map(|(r, w)| Setting { r, w, asks }).collect();
         let expected = expect(world, &settings, self.trials.into(), &mut dice);
-        let row = |(setting, expected)| Row::of(setting, expected, crossing_step_ms);
+        let row = |(setting, expected)| Row::of(setting, expected);
         settings.iter().zip(&expected).map(row).collect()
     }
 }
 
 impl Row {
-    fn of(setting: &Setting, expected: &Expected, crossing_step_ms: Option<f64>) -> Row {
+    fn of(setting: &Setting, expected: &Expected) -> Row {
         let Expected { fresh, read, write } = expected;
         Row {
             r: setting.r,
@@ -221,7 +200,6 @@ impl Row {
             fresh_at_once: fresh.share_up_to(0.0),
             fresh_99_after_ms: fresh.quantile(0.99),
             fresh_99_9_after_ms: fresh.quantile(0.999),
-            first_crossing_ms: crossing_step_ms.map(|step| first_crossing(fresh, step)),
             curve: curve(expected),
         }
     }
@@ -250,7 +228,7 @@ fn print(args: &ModelArgs, source: &str, n: u8, rows: &[Row], format: Format) {
     if format == Format::Table {
         println!("\x1b[1m{source}\x1b[0m   n={n}   {} trials\n", args.trials);
     }
-    let mut headings = vec![
+    let headings = [
         "r",
         "w",
         "read p50 ms",
@@ -263,9 +241,6 @@ fn print(args: &ModelArgs, source: &str, n: u8, rows: &[Row], format: Format) {
         "99 % after ms",
         "99.9 %",
     ];
-    if rows.iter().any(|row| row.first_crossing_ms.is_some()) {
-        headings.push("first crossing");
-    }
     let cells = |row: &Row| {
         let times = [row.read_p50_ms, row.read_p99_ms, row.read_p99_9_ms];
         let writes = [row.write_p50_ms, row.write_p99_ms, row.write_p99_9_ms];
@@ -273,7 +248,6 @@ fn print(args: &ModelArgs, source: &str, n: u8, rows: &[Row], format: Format) {
         cells.extend(times.into_iter().chain(writes).map(ms));
         cells.push(percent(row.fresh_at_once));
         cells.extend([row.fresh_99_after_ms, row.fresh_99_9_after_ms].map(ms));
-        cells.extend(row.first_crossing_ms.map(ms));
         cells
     };
     output::rows(format, &headings, &rows.iter().map(cells).collect::<Vec<_>>());
@@ -281,83 +255,6 @@ fn print(args: &ModelArgs, source: &str, n: u8, rows: &[Row], format: Format) {
         let points = only.curve.iter().map(|(t, share)| vec![ms(*t), percent(*share)]);
         println!();
         output::rows(format, &["sent ms after the ack", "fresh %"], &points.collect::<Vec<_>>());
-    }
-}
-
-/// A row of the paper's table and what we get for it, at 99.9 %.
-#[derive(Serialize)]
-struct Compared {
-    set: &'static str,
-    r: u8,
-    w: u8,
-    read_ms: f64,
-    read_printed_ms: f64,
-    write_ms: f64,
-    write_printed_ms: f64,
-    fresh_after_ms: f64,
-    first_crossing_ms: f64,
-    fresh_printed_ms: f64,
-}
-
-fn table(args: &ModelArgs, format: Format) {
-    let mut compared = Vec::new();
-    for set in Set::ALL {
-        let printed: Vec<&Printed> = PRINTED.iter().filter(|row| row.set == set).collect();
-        let settings = printed.iter().map(|row| (row.r, row.w)).collect();
-        let world = Published { set, n: 3 };
-        let rows = args.reckon(&world, settings, Whom::All, Some(set.step_ms()));
-        compared.extend(printed.into_iter().zip(rows).map(|(printed, row)| Compared {
-            set: set.word(),
-            r: row.r,
-            w: row.w,
-            read_ms: row.read_p99_9_ms,
-            read_printed_ms: printed.read_ms,
-            write_ms: row.write_p99_9_ms,
-            write_printed_ms: printed.write_ms,
-            fresh_after_ms: row.fresh_99_9_after_ms,
-            first_crossing_ms: row.first_crossing_ms.unwrap_or_default(),
-            fresh_printed_ms: printed.fresh_ms,
-        }));
-    }
-    if format == Format::Json {
-        let &ModelArgs { trials, seed, .. } = args;
-        let source = "published";
-        let rows = &compared;
-        return output::json(&Document { schema: SCHEMA, source, n: 3, trials, seed, rows });
-    }
-    let headings = [
-        "set",
-        "r",
-        "w",
-        "read p99.9 ms",
-        "paper",
-        "write p99.9 ms",
-        "paper",
-        "99.9 % fresh after ms",
-        "as the paper searched",
-        "paper",
-    ];
-    let cells = |row: &Compared| {
-        let mut cells = vec![row.set.to_owned(), row.r.to_string(), row.w.to_string()];
-        cells.extend(
-            [
-                row.read_ms,
-                row.read_printed_ms,
-                row.write_ms,
-                row.write_printed_ms,
-                row.fresh_after_ms,
-                row.first_crossing_ms,
-                row.fresh_printed_ms,
-            ]
-            .map(ms),
-        );
-        cells
-    };
-    output::rows(format, &headings, &compared.iter().map(cells).collect::<Vec<_>>());
-    if format == Format::Table {
-        println!(
-            "\nYammer's 202 ms at R=2, W=1 is found by neither way of searching; the rest agrees within 5 %."
-        );
     }
 }
 

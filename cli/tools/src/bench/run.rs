@@ -6,17 +6,12 @@ use std::{
 };
 
 use atoll_bench::{
-    Arrivals, Distribution, OUTSTANDING_MAX_DEFAULT, OpenLoop, Pace, Probing, Run, Through,
-    Workload, run_with_faults,
+    Arrivals, OUTSTANDING_MAX_DEFAULT, OpenLoop, Pace, Probing, Run, Through, Transfers,
+    parse::count, run_with_faults,
 };
 use clap::{Args, ValueEnum};
 
-use super::{
-    failed, interrupt, print,
-    sheet::Sheet,
-    units::{Sizes, count, sizes},
-    words::{Mix, distribution},
-};
+use super::{failed, interrupt, print, sheet::Sheet, workload::WorkloadArgs};
 use crate::{
     exit::{Exit, Failed},
     output::Format,
@@ -48,32 +43,10 @@ pub struct RunArgs {
     /// Open loop: most operations sent and not answered; beyond it arrivals are skipped and counted
     #[arg(long, value_name = "N", requires = "rate", value_parser = count, default_value_t = OUTSTANDING_MAX_DEFAULT)]
     outstanding_max: u32,
-    /// The bucket of all keys, of the kind register or strong [default: the one that every cluster has]
-    #[arg(long, value_name = "NAME")]
-    bucket: Option<String>,
-    /// How many keys; 100k and 1M are understood
-    #[arg(long, value_name = "K", default_value = "10k", value_parser = count)]
-    keys: u32,
-    /// Size of a value, such as 64KiB; or of the smallest and the largest: 100..4KiB [default: 1024]
-    #[arg(long, value_name = "BYTES", value_parser = sizes)]
-    value_bytes: Option<Sizes>,
-    /// A workload of YCSB: a, b, c, d or f; sets what is done, to which keys, and values of 1000 bytes
-    #[arg(long, value_name = "NAME")]
-    workload: Option<Workload>,
-    /// Share of reads, the rest are updates: 0 only writes, 1 only reads [default: 0.5]
-    #[arg(long, value_name = "SHARE", conflicts_with = "workload")]
-    read_ratio: Option<f64>,
-    /// What is done how often, in percent: read=70,update=20,rmw=5,insert=5
-    #[arg(long, value_name = "SHARES", conflicts_with_all = ["workload", "read_ratio"])]
-    mix: Option<Mix>,
-    /// Which keys are wanted more often: uniform, zipf, scrambled, latest, hotspot or hotspot:80/20 [default: uniform]
-    #[arg(long, value_name = "HOW", value_parser = distribution)]
-    dist: Option<Distribution>,
+    #[command(flatten)]
+    workload: WorkloadArgs,
     #[command(flatten)]
     quorum: QuorumFlags,
-    /// For one request
-    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = humantime::parse_duration)]
-    timeout: Duration,
     /// Do not write all keys before; reads may find nothing, and first puts read first
     #[arg(long)]
     no_preload: bool,
@@ -84,12 +57,6 @@ pub struct RunArgs {
     /// nothing is read first
     #[arg(long)]
     shared_keys: bool,
-    /// Draw the same keys and operations as another run with this seed
-    #[arg(long, value_name = "NUMBER", default_value_t = 1)]
-    seed: u64,
-    /// QUIC connections to each node
-    #[arg(long, value_name = "C", default_value_t = 1)]
-    connections: u32,
     /// Who coordinates the reads
     #[arg(long, value_enum, default_value_t)]
     through: ThroughWhom,
@@ -104,7 +71,7 @@ pub struct RunArgs {
     aftermath: bool,
     #[command(flatten)]
     probes: ProbeArgs,
-    /// Keep the report in a new file, as JSON; `atoll bench show`, `diff` and `trend` read it
+    /// Keep the report in a new file, as JSON; `atoll bench show` and `diff` read it
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
     /// Draw the report: one page with everything in it
@@ -162,6 +129,8 @@ Examples:
   atoll bench run -r 1 -w 1 --dist zipf --keys 1k        how stale is R=1, W=1?
   atoll bench run -r 1 -w 1 --strict --for 30s           and if only owners may answer?
   atoll bench run --workload b                           as YCSB's: 95 % reads, 5 % updates
+  atoll bench run --workload counter                     counter increments
+  atoll bench run --workload transfers --for 1m          transactions, with a check that no money is lost
   atoll bench run --mix read=70,update=20,rmw=10         a mix of one's own
   atoll bench run --dist hotspot:90/1                    90 % of the operations on 1 % of the keys
   atoll bench run --rate 5k                              open loop: what users would wait
@@ -184,6 +153,10 @@ inserted last, 5 % inserts; f 50 % reads, 50 % read-modify-writes. YCSB's e scan
 Atoll cannot. Keys: zipf wants the k-th most popular one in proportion to 1/k^0.99; scrambled is the same
 as YCSB's program draws it, whose most popular key gets 3.8 %; latest wants the newest most.
 
+Other workloads: counter increments counters, set adds to sets of 100 elements, and mget reads 100 keys
+per request. transfers moves money between accounts (account/0000000 and so on, 100 each) in
+transactions, and checks the total in snapshots and at the end. These do not measure staleness.
+
 Reads go through a coordinator drawn at random. A read is stale if its context does not cover a write
 that had been acknowledged before the read began. The keys are `bench:0000000000` and so on in the
 default bucket or in that of --bucket; they stay there. With --history the keys are new ones
@@ -199,7 +172,7 @@ before, also if the run is interrupted.
 
 Exit codes: 0 measured, 1 nothing succeeded, 2 refused, 4 cannot connect, 5 a part of it failed as a whole
 (nothing, no read or no write succeeded at the end or ever; acknowledged writes were missing; a fault could not be
-done), 130 interrupted. After the last two, what was measured until then is printed.";
+done), 11 money or a transfer was lost or duplicated, 130 interrupted. After the last three, what was measured until then is printed.";
 
 /// Puts the load on the cluster and prints the report.
 pub async fn run(args: RunArgs, cluster: Option<&str>, format: Format) -> Result<(), Failed> {
@@ -241,6 +214,9 @@ pub async fn run(args: RunArgs, cluster: Option<&str>, format: Format) -> Result
     if report.interrupted {
         return Err(Failed::silent(Exit::Interrupted));
     }
+    if let Some(violation) = report.transfers.as_ref().and_then(Transfers::violation) {
+        return Err(Failed::new(Exit::Violated, violation));
+    }
     let probed = report.probes.as_ref().map_or(0, |probes| probes.writes);
     if report.reads.count + report.writes.count + probed == 0 {
         return Err(Failed::new(Exit::Other, "no operation succeeded"));
@@ -275,19 +251,14 @@ fn the_same_again(mut arguments: impl Iterator<Item = String>) -> String {
 
 impl RunArgs {
     fn run(self) -> Result<Run, Failed> {
-        let mut run = Run {
+        let run = Run {
             length: self.length.unwrap_or(if self.ops.is_some() { A_DAY } else { TEN_SECONDS }),
             ops: self.ops.map(u64::from),
             warmup: self.warmup,
             pace: self.pace()?,
-            bucket: self.bucket,
-            keys: self.keys,
             quorum: self.quorum.request(),
-            timeout: self.timeout,
             preload: !self.no_preload,
             shared_keys: self.shared_keys,
-            seed: self.seed,
-            connections: self.connections,
             through: match self.through {
                 ThroughWhom::Owners => Through::Owners,
                 ThroughWhom::Any => Through::Any,
@@ -297,18 +268,7 @@ impl RunArgs {
             aftermath: self.aftermath,
             ..Run::default()
         };
-        if let Some(workload) = self.workload {
-            workload.set(&mut run);
-        }
-        if let Some(Mix { read, insert, rmw }) = self.mix {
-            (run.read_ratio, run.insert_ratio, run.rmw_ratio) = (read, insert, rmw);
-        }
-        if let Some(Sizes { min, max }) = self.value_bytes {
-            (run.value_bytes, run.value_bytes_max) = (min, max);
-        }
-        run.read_ratio = self.read_ratio.unwrap_or(run.read_ratio);
-        run.distribution = self.dist.unwrap_or(run.distribution);
-        Ok(run)
+        self.workload.apply(run)
     }
 
     fn pace(&self) -> Result<Pace, Failed> {
@@ -352,6 +312,7 @@ impl ProbeArgs {
 
 #[cfg(test)]
 mod tests {
+    use atoll_bench::Distribution;
     use clap::Parser;
 
     use super::*;
@@ -419,6 +380,20 @@ mod tests {
         }
         let zero = Line::try_parse_from(["run", "--rate", "0"]).unwrap().run.run().unwrap();
         assert!(zero.check().unwrap_err().to_string().starts_with("rate=0: must be 1"));
+    }
+
+    #[test]
+    fn unsupported_options_of_transfers_are_rejected() {
+        for (options, expected) in [
+            ("--keys 15", "a multiple of ten keys"),
+            ("--accounts-per-transfer 11", "2 to 10 accounts"),
+            ("--no-preload", "does not support --no-preload"),
+            ("--probe", "does not support --history, --aftermath or probes"),
+        ] {
+            let words = ["run", "--workload", "transfers"].into_iter().chain(options.split(' '));
+            let run = Line::try_parse_from(words).unwrap().run.run().unwrap();
+            assert!(run.check().unwrap_err().to_string().contains(expected), "{options}");
+        }
     }
 
     /// What is done to which keys: a workload, parts of which may be changed; or a mix.

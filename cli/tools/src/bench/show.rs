@@ -39,7 +39,7 @@ pub fn show(args: &ShowArgs, format: Format) -> Result<(), Failed> {
     let saved = saved(&args.file)?;
     match &saved {
         Saved::Run(report) => print::report(report, format),
-        Saved::Sweep(report) => print::sweep::sweep(report, format),
+        Saved::Sweep(report) => print::sweep(report, format),
     }
     let Some(path) = &args.html else { return Ok(()) };
     let page = match &saved {

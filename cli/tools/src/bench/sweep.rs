@@ -2,16 +2,11 @@
 
 use std::{path::PathBuf, str::FromStr, time::Duration};
 
-use atoll_bench::{Distribution, Run, Sweep, SweepSkipped, Workload};
+use atoll_bench::{Run, Sweep, SweepSkipped, parse::count};
 use atoll_client::QuorumRequest;
 use clap::Args;
 
-use super::{
-    failed, interrupt, print,
-    sheet::Sheet,
-    units::{Sizes, count, sizes},
-    words::distribution,
-};
+use super::{failed, interrupt, print, sheet::Sheet, workload::WorkloadArgs};
 use crate::{
     exit::{Exit, Failed},
     output::Format,
@@ -38,21 +33,11 @@ pub struct SweepArgs {
     /// How long to measure each rate
     #[arg(long = "for", value_name = "TIME", default_value = "3s", value_parser = humantime::parse_duration)]
     length: Duration,
-    /// How many keys; 100k is understood
-    #[arg(long, value_name = "K", default_value = "1000", value_parser = count)]
-    keys: u32,
-    /// Size of a value, such as 64KiB; or of the smallest and the largest: 100..4KiB [default: 1024]
-    #[arg(long, value_name = "BYTES", value_parser = sizes)]
-    value_bytes: Option<Sizes>,
-    /// A workload of YCSB: a, b, c, d or f
-    #[arg(long, value_name = "NAME")]
-    workload: Option<Workload>,
-    /// Share of reads, the rest are updates [default: 0.5]
-    #[arg(long, value_name = "SHARE", conflicts_with = "workload")]
-    read_ratio: Option<f64>,
-    /// Which keys are wanted more often: uniform, zipf, scrambled, latest, hotspot or hotspot:80/20 [default: uniform]
-    #[arg(long, value_name = "HOW", value_parser = distribution)]
-    dist: Option<Distribution>,
+    /// Continue past the knee and report goodput, rejections, CPU and memory for each rate
+    #[arg(long)]
+    overload: bool,
+    #[command(flatten)]
+    workload: WorkloadArgs,
     /// Draw it: one page with what each setting costs and gives
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
@@ -63,6 +48,7 @@ Examples:
   atoll bench sweep                          all r and w of all copies
   atoll bench sweep --strict -r 1,2 -w 2..3  four of them, and only owners may answer
   atoll bench sweep --workload b --for 10s   for a load that reads
+  atoll bench sweep --overload --for 10s     up to four times the load that the cluster can serve
   atoll bench sweep --html sweep.html        as a page, too
   atoll bench sweep -o json > sweep.json     for programs, and for `atoll bench show`
 
@@ -70,6 +56,10 @@ Each setting gets the same work at rising rates. The figures of its row are thos
 throughput per latency. A star stands before settings that no other one beats: none is as good in every respect and
 better in one. Fresh are reads that show a write acknowledged before them; ~ means that there were too few reads to be sure.
 Combinations that cannot be, such as r above n, are skipped and named.
+
+--overload runs 0.5, 1, 2, 4 and again 0.5 times the closed-loop throughput, or --rates in the given order; r and w
+default to a majority. Client-side throttling is off at the highest rate. After each rate, up to 1000 keys are read back
+from all owners, and a lost write fails the sweep. Do not use it on a cluster that serves other clients.
 
 Exit codes: 0 measured, 1 nothing could be measured, 2 refused, 4 cannot connect, 5 some settings failed, 130 interrupted
 (after the last two, what was measured until then is printed).";
@@ -101,12 +91,12 @@ impl FromStr for Counts {
 /// Measures all settings and prints them.
 pub async fn sweep(args: SweepArgs, cluster: Option<&str>, format: Format) -> Result<(), Failed> {
     let html = args.html.clone();
-    let sweep = args.sweep();
+    let sweep = args.sweep()?;
     let profile = crate::request::profile(cluster)?;
     let page = html.as_deref().map(Sheet::any_file).transpose()?;
     let say = |what| eprintln!("\x1b[2m{what}\x1b[0m");
     let report = atoll_bench::sweep(&sweep, &profile, interrupt(), say).await.map_err(failed)?;
-    print::sweep::sweep(&report, format);
+    print::sweep(&report, format);
     if let Some(sheet) = page {
         sheet.write(&atoll_bench::sweep_page(&report))?;
     }
@@ -124,30 +114,25 @@ pub async fn sweep(args: SweepArgs, cluster: Option<&str>, format: Format) -> Re
 }
 
 impl SweepArgs {
-    fn sweep(self) -> Sweep {
-        let mut work = Run {
+    fn sweep(self) -> Result<Sweep, Failed> {
+        let base = Run {
             length: self.length,
             warmup: WARMUP,
-            keys: self.keys,
+            keys: 1000,
             quorum: QuorumRequest {
                 sloppy: self.strict.then_some(false),
                 ..QuorumRequest::default()
             },
             ..Run::default()
         };
-        if let Some(workload) = self.workload {
-            workload.set(&mut work);
-        }
-        if let Some(Sizes { min, max }) = self.value_bytes {
-            (work.value_bytes, work.value_bytes_max) = (min, max);
-        }
-        work.read_ratio = self.read_ratio.unwrap_or(work.read_ratio);
-        work.distribution = self.dist.unwrap_or(work.distribution);
+        let work = self.workload.apply(base)?;
         let counts = |counts: Option<Counts>| counts.map_or_else(Vec::new, |Counts(all)| all);
         let (n, r, w) = (counts(self.n), counts(self.r), counts(self.w));
         let mut rates = self.rates;
-        rates.sort_unstable();
-        Sweep { work, n, r, w, rates }
+        if !self.overload {
+            rates.sort_unstable();
+        }
+        Ok(Sweep { work, n, r, w, rates, overload: self.overload })
     }
 }
 

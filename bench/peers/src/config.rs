@@ -1,0 +1,120 @@
+//! The configuration file. `example.toml` explains every setting.
+
+use std::collections::BTreeSet;
+
+use atoll_bench::{Pace, Run, parse};
+use atoll_client::Level;
+use humantime::parse_duration;
+use serde::{Deserialize, Deserializer, de::Error as _};
+use toml::Value;
+
+use crate::{atoll::AtollStore, cql::CqlStore, etcd::EtcdStore, redis::RedisStore};
+
+/// A validated configuration.
+#[derive(Debug)]
+pub struct Config {
+    /// The load of one turn.
+    pub run: Run,
+    /// The number of turns for each store.
+    pub rounds: u32,
+    /// The stores and their names, in the order of their turns.
+    pub peers: Vec<(String, Store)>,
+}
+
+/// The address and settings of a store.
+#[derive(Debug, Deserialize)]
+#[serde(tag = "kind", rename_all = "lowercase")]
+pub enum Store {
+    /// An Atoll cluster.
+    Atoll(AtollStore),
+    /// Cassandra or Scylla.
+    Cql(CqlStore),
+    /// etcd, API version 3.
+    Etcd(EtcdStore),
+    /// Redis or a compatible server.
+    Redis(RedisStore),
+}
+
+impl Store {
+    /// Returns the value of `kind` in the file.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Store::Atoll(_) => "atoll",
+            Store::Cql(_) => "cql",
+            Store::Etcd(_) => "etcd",
+            Store::Redis(_) => "redis",
+        }
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct File {
+    #[serde(default)]
+    work: toml::Table,
+    #[serde(default)]
+    peer: Vec<PeerTable>,
+}
+
+#[derive(Deserialize)]
+struct PeerTable {
+    name: Option<String>,
+    #[serde(flatten)]
+    store: Store,
+}
+
+impl Config {
+    /// Parses and validates the text of a configuration file.
+    pub fn parse(text: &str) -> Result<Config, String> {
+        let file: File = toml::from_str(text).map_err(|error| error.to_string())?;
+        let run = Run { length: std::time::Duration::from_secs(5), ..Run::default() };
+        let mut config = Config { run, rounds: 3, peers: Vec::new() };
+        for (name, value) in &file.work {
+            config.set(name, &unquoted(value)).map_err(|why| format!("{name} = {value}: {why}"))?;
+        }
+        config.run.check().map_err(|error| error.to_string())?;
+        let mut names = BTreeSet::new();
+        for PeerTable { name, store } in file.peer {
+            let name = name.unwrap_or_else(|| store.kind().into());
+            if !names.insert(name.clone()) {
+                return Err(format!("two peers are called {name}; give each a unique `name`"));
+            }
+            if let Store::Redis(RedisStore { wait: Some(_), waitaof: Some(_), .. }) = store {
+                return Err(format!("{name}: `wait` and `waitaof` cannot be used together"));
+            }
+            config.peers.push((name, store));
+        }
+        if config.peers.is_empty() {
+            return Err("there are no peers to compare; add a [[peer]] table".into());
+        }
+        Ok(config)
+    }
+
+    /// Applies one setting of the `[work]` table.
+    fn set(&mut self, name: &str, value: &str) -> Result<(), Box<dyn std::error::Error>> {
+        let run = &mut self.run;
+        match name {
+            "keys" => run.keys = parse::count(value)?,
+            "value" => run.value_bytes = parse::bytes(value)?,
+            "reads" => run.read_ratio = value.parse()?,
+            "dist" => run.distribution = parse::distribution(value)?,
+            "concurrency" => run.pace = Pace::Closed(Some(value.parse()?)),
+            "for" => run.length = parse_duration(value)?,
+            "warmup" => run.warmup = parse_duration(value)?,
+            "timeout" => run.timeout = parse_duration(value)?,
+            "seed" => run.seed = value.parse()?,
+            "rounds" => self.rounds = value.parse::<std::num::NonZeroU32>()?.get(),
+            _ => return Err("unknown setting".into()),
+        }
+        Ok(())
+    }
+}
+
+/// Deserializes a level, given as a number or as a word such as `"quorum"`.
+pub(crate) fn level<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Level>, D::Error> {
+    unquoted(&Value::deserialize(from)?).parse().map(Some).map_err(D::Error::custom)
+}
+
+fn unquoted(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}

@@ -1,0 +1,70 @@
+//! etcd, by version 3 of its interface.
+//!
+//! A put is acknowledged when a majority of the members has it in its log, fsynced. A get is linearizable, for which the
+//! leader makes sure of a majority; or serializable, and then the member that is asked answers from what it has.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use etcd_client::{Client, ConnectOptions, GetOptions};
+use serde::Deserialize;
+
+use crate::{Peer, PeerError, Promise};
+
+/// The settings of an etcd cluster.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct EtcdStore {
+    /// Host and port of the members to connect to.
+    pub endpoints: Vec<String>,
+    /// Whether gets are serializable instead of linearizable.
+    #[serde(default)]
+    pub serializable: bool,
+}
+
+pub(crate) struct Etcd {
+    /// All workers share its connections, one to each member that was named.
+    client: Client,
+    serializable: bool,
+}
+
+impl Etcd {
+    pub async fn connect(settings: &EtcdStore, timeout: Duration) -> Result<Etcd, PeerError> {
+        let options = ConnectOptions::new().with_connect_timeout(timeout);
+        let client = Client::connect(&settings.endpoints, Some(options)).await?;
+        Ok(Etcd { client, serializable: settings.serializable })
+    }
+}
+
+#[async_trait(?Send)]
+impl Peer for Etcd {
+    async fn another(&self) -> Result<Box<dyn Peer>, PeerError> {
+        Ok(Box::new(Etcd { client: self.client.clone(), serializable: self.serializable }))
+    }
+
+    async fn promise(&mut self) -> Result<Promise, PeerError> {
+        let version = self.client.status().await?.version().to_owned();
+        let copies = u32::try_from(self.client.member_list().await?.members().len())?;
+        let majority = copies / 2 + 1;
+        Ok(Promise {
+            version,
+            copies,
+            acked_by: majority,
+            fsynced_by: majority,
+            read_from: if self.serializable { 1 } else { majority },
+            beside: (!self.serializable).then(|| "gets are linearizable".into()),
+        })
+    }
+
+    async fn put(&mut self, key: &[u8], value: Bytes) -> Result<(), PeerError> {
+        self.client.put(key, value, None).await?;
+        Ok(())
+    }
+
+    async fn get(&mut self, key: &[u8]) -> Result<Option<usize>, PeerError> {
+        let options = self.serializable.then(|| GetOptions::new().with_serializable());
+        let found = self.client.get(key, options).await?;
+        Ok(found.kvs().first().map(|found| found.value().len()))
+    }
+}

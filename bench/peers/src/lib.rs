@@ -1,0 +1,85 @@
+//! Runs the same load against Atoll and other stores, and compares the results.
+//!
+//! ```text
+//!   connect to all -> write all keys to each -> A B C  A B C  A B C -> report
+//! ```
+//!
+//! A machine's speed drifts, so the stores take turns, and each ratio compares two turns of the
+//! same round. Each store reports its durability settings as a [`Promise`] and is compared with an
+//! Atoll configuration that has the same ones. If there is none, the report lists the differences.
+//!
+//! Key selection, values and the closed loop are those of `atoll bench run`.
+
+pub mod atoll;
+pub mod config;
+pub mod cql;
+pub mod etcd;
+pub mod load;
+mod promise;
+pub mod redis;
+pub mod report;
+
+use std::{fmt, time::Duration};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+
+use crate::config::Store;
+pub use crate::promise::Promise;
+
+/// One worker's connection to a store.
+#[async_trait(?Send)]
+pub trait Peer {
+    /// Opens a handle for another worker. It shares the connection if the store's client would.
+    async fn another(&self) -> Result<Box<dyn Peer>, PeerError>;
+
+    /// Queries the server for its replication and durability settings.
+    async fn promise(&mut self) -> Result<Promise, PeerError>;
+
+    /// Replaces the value of a key. Each key is written by only one worker.
+    async fn put(&mut self, key: &[u8], value: Bytes) -> Result<(), PeerError>;
+
+    /// Returns the length of a key's value, or `None` if the key does not exist.
+    async fn get(&mut self, key: &[u8]) -> Result<Option<usize>, PeerError>;
+
+    /// Closes the handle. Needed only if dropping it does not close the connection.
+    async fn close(self: Box<Self>) {}
+}
+
+/// Connects the first worker. `timeout` limits each request.
+pub async fn connect(store: &Store, timeout: Duration) -> Result<Box<dyn Peer>, PeerError> {
+    Ok(match store {
+        Store::Atoll(store) => Box::new(atoll::Atoll::connect(store, timeout).await?),
+        Store::Cql(store) => Box::new(cql::Cql::connect(store, timeout).await?),
+        Store::Etcd(store) => Box::new(etcd::Etcd::connect(store, timeout).await?),
+        Store::Redis(store) => Box::new(redis::Redis::connect(store, timeout).await?),
+    })
+}
+
+/// An error message from a store or its driver.
+///
+/// It does not implement `std::error::Error`, so that `?` can convert every type that does.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PeerError(pub String);
+
+impl fmt::Display for PeerError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl<E: std::error::Error> From<E> for PeerError {
+    /// Appends the causes that the message does not already include.
+    fn from(error: E) -> PeerError {
+        let mut text = error.to_string();
+        let mut cause = error.source();
+        while let Some(error) = cause {
+            let why = error.to_string();
+            if !text.contains(&why) {
+                text = format!("{text}: {why}");
+            }
+            cause = error.source();
+        }
+        PeerError(text)
+    }
+}

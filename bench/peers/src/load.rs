@@ -1,0 +1,211 @@
+//! The workers of one store.
+//!
+//! A worker's operations depend only on the seed, the round and the worker's number, so every
+//! store receives the same requests. Each key has one writer, so there are no write conflicts.
+
+use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
+
+use atoll_bench::{
+    Run,
+    generator::{KeyName, Keys, Noise, Window, cpu_time, micros, record},
+};
+use hdrhistogram::Histogram;
+use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
+use tokio::{
+    task::spawn_local,
+    time::{Instant, sleep, sleep_until, timeout},
+};
+
+use crate::{Peer, PeerError};
+
+const PRELOAD_ATTEMPTS: u32 = 10;
+const PRELOAD_BACKOFF: Duration = Duration::from_millis(200);
+/// The pause after a failure, so that immediate errors do not become the load.
+const BACKOFF: Duration = Duration::from_millis(10);
+/// Messages that include a key or a time all differ. Beyond this many, they are counted together.
+const ERROR_MESSAGES_MAX: usize = 16;
+
+/// The results of all turns of one store.
+#[derive(Debug)]
+pub struct Results {
+    /// Successful operations per second in each turn.
+    pub ops_per_s: Vec<f64>,
+    /// Cores that the load generator used in each turn, if the system reports it.
+    pub generator_cores: Vec<Option<f64>>,
+    /// Latencies of successful puts, in microseconds.
+    pub puts: Histogram<u64>,
+    /// Latencies of successful gets, in microseconds.
+    pub gets: Histogram<u64>,
+    /// Gets that found no value, although every key was written.
+    pub missing: u64,
+    /// Failed operations by error message.
+    pub errors: BTreeMap<String, u64>,
+}
+
+/// All workers of one store. Its methods must run in a `LocalSet`.
+pub struct Workers {
+    load: Rc<Load>,
+    peers: Vec<Box<dyn Peer>>,
+}
+
+/// State that the workers share.
+struct Load {
+    run: Run,
+    keys: Keys,
+    noise: Noise,
+    results: RefCell<Results>,
+}
+
+impl Workers {
+    /// Opens a handle for each worker of `run`, starting from the first one.
+    pub async fn new(first: Box<dyn Peer>, run: &Run) -> Result<Workers, PeerError> {
+        let mut peers = vec![first];
+        for _ in 1..run.sessions() {
+            let next = peers[0].another().await?;
+            peers.push(next);
+        }
+        let load = Load {
+            run: run.clone(),
+            keys: Keys::new(run.keys, run.sessions(), run.distribution),
+            noise: Noise::new(run.value_bytes, &mut SmallRng::seed_from_u64(run.seed)),
+            results: RefCell::new(Results {
+                ops_per_s: Vec::new(),
+                generator_cores: Vec::new(),
+                puts: micros(),
+                gets: micros(),
+                missing: 0,
+                errors: BTreeMap::new(),
+            }),
+        };
+        Ok(Workers { load: Rc::new(load), peers })
+    }
+
+    /// Writes every key once.
+    pub async fn preload(&mut self) -> Result<(), PeerError> {
+        let preload =
+            async |load: &Load, peer: &mut dyn Peer, worker| load.preload(peer, worker).await;
+        self.run_all(preload).await.into_iter().collect()
+    }
+
+    /// Runs the load for one turn.
+    pub async fn turn(&mut self, round: u32) {
+        let load = self.load.clone();
+        let succeeded = || load.results.borrow().puts.len() + load.results.borrow().gets.len();
+        let before = succeeded();
+        let begin = Instant::now() + load.run.warmup;
+        let window = Rc::new(Window::new(begin, &load.run));
+        let work = async move |load: &Load, peer: &mut dyn Peer, worker| {
+            load.work(peer, worker, round, &window).await;
+        };
+        let generator_cores = async {
+            sleep_until(begin).await;
+            let before = cpu_time()?;
+            sleep_until(begin + load.run.length).await;
+            Some((cpu_time()? - before).as_secs_f64() / begin.elapsed().as_secs_f64())
+        };
+        let (_, cores) = tokio::join!(self.run_all(work), generator_cores);
+        let ops_per_s = (succeeded() - before) as f64 / load.run.length.as_secs_f64();
+        let mut results = load.results.borrow_mut();
+        results.ops_per_s.push(ops_per_s);
+        results.generator_cores.push(cores);
+    }
+
+    /// Closes the connections and returns the results.
+    pub async fn finish(self) -> Results {
+        for peer in self.peers {
+            peer.close().await;
+        }
+        Rc::into_inner(self.load).expect("all workers have ended").results.into_inner()
+    }
+
+    /// Runs `task` for all workers concurrently.
+    async fn run_all<T: 'static>(
+        &mut self,
+        task: impl AsyncFn(&Load, &mut dyn Peer, u32) -> T + Clone + 'static,
+    ) -> Vec<T> {
+        let mut tasks = Vec::new();
+        for (mut peer, worker) in self.peers.drain(..).zip(0..) {
+            let (load, task) = (self.load.clone(), task.clone());
+            tasks.push(spawn_local(async move {
+                let output = task(&load, &mut *peer, worker).await;
+                (peer, output)
+            }));
+        }
+        let mut outputs = Vec::new();
+        for task in tasks {
+            let (peer, output) = task.await.expect("workers do not panic");
+            self.peers.push(peer);
+            outputs.push(output);
+        }
+        outputs
+    }
+}
+
+impl Load {
+    /// Returns a generator that differs between rounds and workers, but not between stores.
+    fn rng(&self, round: u32, worker: u32) -> SmallRng {
+        let stream = u64::from(round) << 32 | u64::from(worker);
+        SmallRng::seed_from_u64(self.run.seed ^ stream.wrapping_mul(0x9e37_79b9_7f4a_7c15))
+    }
+
+    async fn preload(&self, peer: &mut dyn Peer, worker: u32) -> Result<(), PeerError> {
+        let (mut name, mut rng) = (KeyName::new(), self.rng(u32::MAX, worker));
+        for key in self.keys.all_of(worker) {
+            let value = self.noise.value(self.run.value_bytes, &mut rng);
+            let mut attempts = 1;
+            while let Err(error) = peer.put(name.of(key), value.clone()).await {
+                if attempts == PRELOAD_ATTEMPTS {
+                    return Err(error);
+                }
+                attempts += 1;
+                sleep(PRELOAD_BACKOFF).await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn work(&self, peer: &mut dyn Peer, worker: u32, round: u32, window: &Window) {
+        let (mut name, mut rng) = (KeyName::new(), self.rng(round, worker));
+        let operation = async |counts: Option<Duration>| {
+            let is_get = rng.random_bool(self.run.read_ratio);
+            let (key, value) = if is_get {
+                (self.keys.any(&mut rng), None)
+            } else {
+                let key = self.keys.own(worker, &mut rng);
+                (key, Some(self.noise.value(self.run.value_bytes, &mut rng)))
+            };
+            let request = async {
+                match value {
+                    None => peer.get(name.of(key)).await.map(|found| found.is_none()),
+                    Some(value) => peer.put(name.of(key), value).await.map(|()| false),
+                }
+            };
+            let sent = Instant::now();
+            let outcome = timeout(self.run.timeout, request).await;
+            let outcome = outcome.unwrap_or_else(|_| Err(PeerError("timed out".into())));
+            let backoff = outcome.is_err().then_some(BACKOFF);
+            if counts.is_some() {
+                self.results.borrow_mut().add(is_get, sent.elapsed(), outcome);
+            }
+            backoff
+        };
+        window.closed_loop(operation).await;
+    }
+}
+
+impl Results {
+    /// Records one operation. `Ok(true)` is a get that found no value.
+    fn add(&mut self, is_get: bool, latency: Duration, outcome: Result<bool, PeerError>) {
+        match outcome {
+            Ok(is_missing) => {
+                self.missing += u64::from(is_missing);
+                record(if is_get { &mut self.gets } else { &mut self.puts }, latency);
+            }
+            Err(PeerError(message)) => {
+                let fits =
+                    self.errors.len() < ERROR_MESSAGES_MAX || self.errors.contains_key(&message);
+                *self.errors.entry(if fits { message } else { "others".into() }).or_default() += 1;
+            }
+        }
+    }
+}

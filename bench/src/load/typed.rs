@@ -1,0 +1,186 @@
+//! Workloads other than single gets and puts: counters, sets, multi-key reads and transfers.
+//!
+//! They run in the same loops and are timed like gets and puts, but staleness is not measured.
+
+use std::{ops::Range, time::Duration};
+
+use atoll_client::{Increment, Kind, Operation, RequestError, Session};
+use bytes::Bytes;
+use rand::{Rng as _, rngs::SmallRng};
+use tokio::time::Instant;
+
+use super::{
+    shared::Load,
+    transfers::{self, Transfer},
+    window::Due,
+    worker::Worker,
+};
+
+/// The number of elements in each set.
+const SET_ELEMENTS: u32 = 100;
+
+/// The number of keys in a multi-key read.
+pub(crate) const MULTI_GET_KEYS: usize = 100;
+
+/// The requests that a run sends.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Requests {
+    /// Gets and puts of single keys.
+    #[default]
+    GetPut,
+    /// Counter increments.
+    Increment,
+    /// Additions to sets of 100 elements.
+    SetAdd,
+    /// Reads of 100 keys per request.
+    MultiGet,
+    /// Transactions between accounts, and snapshot reads that check the total.
+    Transfers {
+        /// The number of accounts that one transfer changes, 2 to 10.
+        accounts: u8,
+    },
+}
+
+impl Requests {
+    /// Returns the name of the default bucket and its kind, if these requests need a specific kind.
+    pub(crate) fn bucket(self) -> Option<(&'static str, Kind)> {
+        match self {
+            Requests::GetPut | Requests::MultiGet => None,
+            Requests::Increment => Some(("bench-counter", Kind::Counter)),
+            Requests::SetAdd => Some(("bench-set", Kind::Set)),
+            Requests::Transfers { .. } => Some(("bench-transfers", Kind::Strong)),
+        }
+    }
+}
+
+/// One request, with the indexes of its keys.
+pub(crate) enum Request {
+    Increment(u32),
+    /// Adds a range of elements to a set.
+    SetAdd(u32, Range<u32>),
+    MultiGet(Vec<u32>),
+    /// Stores the initial value of an account or a transfer counter.
+    Reset(u32),
+    Transfer(Transfer),
+    /// Checks the total of the group that contains this account.
+    Snapshot(u32),
+}
+
+impl Request {
+    /// Draws the next request of a session. Returns `None` if the run sends gets and puts.
+    pub fn draw(load: &Load, session: u32, rng: &mut SmallRng) -> Option<Request> {
+        let keys = load.keys.borrow();
+        let written = |rng: &mut SmallRng| match load.run.shared_keys {
+            true => keys.any(rng),
+            false => keys.own(session, rng),
+        };
+        Some(match load.run.requests {
+            Requests::GetPut => return None,
+            Requests::Increment => Request::Increment(written(rng)),
+            Requests::SetAdd => {
+                let element = rng.random_range(0..SET_ELEMENTS);
+                Request::SetAdd(written(rng), element..element + 1)
+            }
+            Requests::MultiGet => {
+                Request::MultiGet((0..MULTI_GET_KEYS).map(|_| keys.any(rng)).collect())
+            }
+            Requests::Transfers { accounts } => match rng.random_bool(load.run.read_ratio) {
+                true => Request::Snapshot(keys.any(rng)),
+                false => Request::Transfer(Transfer::draw(keys.any(rng), accounts, rng)),
+            },
+        })
+    }
+
+    /// Returns the request that preloads a key, or `None` if a plain put does.
+    pub fn preload(requests: Requests, key: u32) -> Option<Request> {
+        match requests {
+            Requests::GetPut | Requests::MultiGet => None,
+            Requests::Increment => Some(Request::Increment(key)),
+            Requests::SetAdd => Some(Request::SetAdd(key, 0..SET_ELEMENTS)),
+            Requests::Transfers { .. } => Some(Request::Reset(key)),
+        }
+    }
+}
+
+impl Worker {
+    /// Returns the name of a key.
+    pub fn key_name(&mut self, key: u32) -> Bytes {
+        match self.load.run.requests {
+            Requests::Transfers { .. } => transfers::key_name(&self.load, key),
+            _ => Bytes::copy_from_slice(self.name.of(key)),
+        }
+    }
+
+    /// Sends a request and records its outcome if it `counts`.
+    ///
+    /// Increments use `client_session` if there is one, as an application's would. An open loop has
+    /// none, because the requests of a session must not overlap.
+    pub async fn send(
+        &mut self,
+        (session, request): (u32, Request),
+        client_session: Option<&mut Session<'_>>,
+        due: Due,
+        counts: Option<Duration>,
+    ) -> Result<(), RequestError> {
+        let is_read = matches!(request, Request::MultiGet(_) | Request::Snapshot(_));
+        let began = Instant::now();
+        let outcome = self.execute(session, request, client_session).await;
+        let took = began.elapsed();
+        if let Some(at) = counts {
+            let measure = &mut *self.load.measure.borrow_mut();
+            let row = measure.time_line.at(at);
+            let (total, second) = match is_read {
+                true => (&mut measure.reads, &mut row.reads),
+                false => (&mut measure.writes, &mut row.writes),
+            };
+            match &outcome {
+                Ok(()) => {
+                    total.succeeded(due.latency(took), took);
+                    second.succeeded(due.latency(took));
+                }
+                Err(error) => {
+                    second.failed();
+                    match is_read {
+                        true => total.failed(error),
+                        false => measure.write_failed(error, &error.effect()),
+                    }
+                }
+            }
+        }
+        outcome
+    }
+
+    async fn execute(
+        &mut self,
+        session: u32,
+        request: Request,
+        client_session: Option<&mut Session<'_>>,
+    ) -> Result<(), RequestError> {
+        let load = self.load.clone();
+        let client = load.client(session);
+        let (key, operation) = match request {
+            Request::Increment(key) => (key, Operation::Increment(Increment::Once(1))),
+            Request::SetAdd(key, elements) => {
+                let element = |number| Bytes::from(format!("element {number:012}"));
+                (key, Operation::Add(elements.map(element).collect()))
+            }
+            Request::MultiGet(keys) => {
+                let keys: Vec<Bytes> = keys.into_iter().map(|key| self.key_name(key)).collect();
+                let replies = client.read_many(&keys, &self.options).await;
+                return replies.into_iter().try_for_each(|reply| reply.map(drop));
+            }
+            Request::Reset(key) => return transfers::reset(&load, key, &self.options).await,
+            Request::Transfer(transfer) => {
+                return transfer.commit(&load, session, &self.options).await;
+            }
+            Request::Snapshot(key) => {
+                return transfers::check_group(&load, key, &self.options).await;
+            }
+        };
+        let name = self.name.of(key);
+        match client_session {
+            Some(session) => session.change(name, &operation, None, &self.options).await.map(drop),
+            None => client.change(name, &operation, None, &self.options).await.map(drop),
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Parsers for load settings: `100k`, `100..4KiB`, `read=70,update=30`, `hotspot:80/20`.
+
+use std::str::FromStr;
+
+use crate::Distribution;
+
+/// A number of things: `5000`, `100k`, `1M`.
+pub fn count(text: &str) -> Result<u32, String> {
+    scaled(text, &[("k", 1000), ("M", 1_000_000)])
+}
+
+/// A number of bytes: `1024`, `64KiB`, `1MiB`.
+pub fn bytes(text: &str) -> Result<usize, String> {
+    scaled(text, &[("KiB", 1 << 10), ("MiB", 1 << 20)])
+}
+
+/// How large values are: all alike, or from one size to another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Sizes {
+    /// The size, or the smallest.
+    pub min: usize,
+    /// The largest, if they differ.
+    pub max: Option<usize>,
+}
+
+/// `1024`, `100..4KiB`.
+pub fn sizes(text: &str) -> Result<Sizes, String> {
+    Ok(match text.split_once("..") {
+        None => Sizes { min: bytes(text)?, max: None },
+        Some((min, max)) => Sizes { min: bytes(min)?, max: Some(bytes(max)?) },
+    })
+}
+
+fn scaled<T: TryFrom<u64>>(text: &str, units: &[(&str, u64)]) -> Result<T, String> {
+    let unit = units.iter().find_map(|(unit, scale)| Some((text.strip_suffix(unit)?, *scale)));
+    let (digits, scale) = unit.unwrap_or((text, 1));
+    let number = digits.parse::<u64>().ok().and_then(|number| number.checked_mul(scale));
+    number.and_then(|number| T::try_from(number).ok()).ok_or_else(|| {
+        let units: Vec<&str> = units.iter().map(|(unit, _)| *unit).collect();
+        format!("a whole number, if you like with {}", units.join(" or "))
+    })
+}
+
+/// Shares of operations, 0 to 1. What is left are updates.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Mix {
+    /// Reads.
+    pub read: f64,
+    /// Writes of new keys.
+    pub insert: f64,
+    /// Reads, each with a write of what was read.
+    pub rmw: f64,
+}
+
+impl FromStr for Mix {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Mix, String> {
+        let (mut mix, mut update) = (Mix { read: 0.0, insert: 0.0, rmw: 0.0 }, 0.0);
+        for part in text.split(',') {
+            let (deed, percent) = part.split_once('=').unwrap_or((part, ""));
+            let share = match deed.trim() {
+                "read" => &mut mix.read,
+                "update" => &mut update,
+                "insert" => &mut mix.insert,
+                "rmw" => &mut mix.rmw,
+                other => return Err(format!("{other:?} is none of read, update, insert and rmw")),
+            };
+            let number = percent.trim().trim_end_matches('%').parse::<f64>();
+            let number = number.ok().filter(|number| (0.0..=100.0).contains(number));
+            *share += number.ok_or_else(|| format!("{part:?}: how many percent? {deed}=20"))?;
+        }
+        let sum = mix.read + update + mix.insert + mix.rmw;
+        if (sum - 100.0).abs() > 0.001 {
+            return Err(format!("all parts together must be 100 %, these are {sum}"));
+        }
+        let share = |percent: f64| percent / 100.0;
+        Ok(Mix { read: share(mix.read), insert: share(mix.insert), rmw: share(mix.rmw) })
+    }
+}
+
+/// How keys are drawn. Without numbers a hotspot is a fifth of the keys, which get four fifths of the operations, as in YCSB.
+pub fn distribution(text: &str) -> Result<Distribution, String> {
+    match text {
+        "uniform" => Ok(Distribution::Uniform),
+        "zipf" => Ok(Distribution::Zipf),
+        "scrambled" => Ok(Distribution::Scrambled),
+        "latest" => Ok(Distribution::Latest),
+        "hotspot" => Ok(Distribution::Hotspot { ops_percent: 80, keys_percent: 20 }),
+        other => {
+            let shares = other.strip_prefix("hotspot:").and_then(|shares| shares.split_once('/'));
+            let shares =
+                shares.and_then(|(ops, keys)| Some((ops.parse().ok()?, keys.parse().ok()?)));
+            match shares {
+                Some((ops_percent, keys_percent)) => {
+                    Ok(Distribution::Hotspot { ops_percent, keys_percent })
+                }
+                None => Err("uniform, zipf, scrambled, latest, or hotspot:80/20 for 80 % of the \
+                             operations on 20 % of the keys"
+                    .into()),
+            }
+        }
+    }
+}

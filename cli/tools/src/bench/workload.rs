@@ -1,0 +1,82 @@
+//! The workload options that `bench run` and `bench sweep` share.
+
+use std::time::Duration;
+
+use atoll_bench::{
+    Distribution, Requests, Run, Workload,
+    parse::{Mix, Sizes, count, distribution, sizes},
+};
+use clap::Args;
+
+use crate::exit::Failed;
+
+/// The requests to send, and the keys and values to use.
+#[derive(Debug, Args)]
+pub struct WorkloadArgs {
+    /// A named workload: a, b, c, d or f (YCSB), counter, set, mget or transfers
+    #[arg(long, value_name = "NAME")]
+    workload: Option<Workload>,
+    /// Share of reads, the rest are updates: 0 only writes, 1 only reads [default: 0.5]
+    #[arg(long, value_name = "SHARE", conflicts_with = "workload")]
+    read_ratio: Option<f64>,
+    /// Percentage of each kind of operation: read=70,update=20,rmw=5,insert=5
+    #[arg(long, value_name = "SHARES", conflicts_with_all = ["workload", "read_ratio"])]
+    mix: Option<Mix>,
+    /// Number of accounts that each transfer changes, 2 to 10 [default: 2]
+    #[arg(long, value_name = "N")]
+    accounts_per_transfer: Option<u8>,
+    /// The bucket to use [default: the default bucket, or bench-counter, bench-set or
+    /// bench-transfers]
+    #[arg(long, value_name = "NAME")]
+    bucket: Option<String>,
+    /// Number of keys, e.g. 100k [default: 10k; 1000 for sweeps and for counter, set, mget and
+    /// transfers]
+    #[arg(long, value_name = "K", value_parser = count)]
+    keys: Option<u32>,
+    /// Value size, e.g. 64KiB, or a range, e.g. 100..4KiB [default: 1024; 1000 for YCSB; 100 for
+    /// mget]
+    #[arg(long, value_name = "BYTES", value_parser = sizes)]
+    value_bytes: Option<Sizes>,
+    /// Key distribution: uniform, zipf, scrambled, latest, hotspot or hotspot:80/20 [default:
+    /// uniform]
+    #[arg(long, value_name = "HOW", value_parser = distribution)]
+    dist: Option<Distribution>,
+    /// Timeout of each request
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = humantime::parse_duration)]
+    timeout: Duration,
+    /// Random seed; the same seed selects the same keys and operations
+    #[arg(long, value_name = "NUMBER", default_value_t = 1)]
+    seed: u64,
+    /// QUIC connections to each node
+    #[arg(long, value_name = "C", default_value_t = 1)]
+    connections: u32,
+}
+
+impl WorkloadArgs {
+    /// Applies the named workload to `base`, and then the other options.
+    pub fn apply(self, base: Run) -> Result<Run, Failed> {
+        let WorkloadArgs { bucket, timeout, seed, connections, .. } = self;
+        let mut run = Run { bucket, timeout, seed, connections, ..base };
+        if let Some(workload) = self.workload {
+            workload.set(&mut run);
+        }
+        if let Some(count) = self.accounts_per_transfer {
+            let Requests::Transfers { accounts } = &mut run.requests else {
+                return Err(Failed::refused(
+                    "--accounts-per-transfer requires --workload transfers",
+                ));
+            };
+            *accounts = count;
+        }
+        if let Some(Mix { read, insert, rmw }) = self.mix {
+            (run.read_ratio, run.insert_ratio, run.rmw_ratio) = (read, insert, rmw);
+        }
+        if let Some(Sizes { min, max }) = self.value_bytes {
+            (run.value_bytes, run.value_bytes_max) = (min, max);
+        }
+        run.keys = self.keys.unwrap_or(run.keys);
+        run.read_ratio = self.read_ratio.unwrap_or(run.read_ratio);
+        run.distribution = self.dist.unwrap_or(run.distribution);
+        Ok(run)
+    }
+}
