@@ -46,10 +46,6 @@ pub(crate) mod remains;
 pub(crate) mod round;
 pub(crate) mod sweep;
 
-/// The pause between two rounds. A tombstone is gone after one or two of them. Shorter pauses keep fewer tombstones, and cost a
-/// comparison between each two owners more often.
-pub const COLLECTION_PERIOD: Duration = Duration::from_secs(8);
-
 /// How long a member may take to answer.
 const CALL_LIMIT: Duration = Duration::from_secs(4);
 

@@ -31,6 +31,7 @@ use atoll_transport::{
     identity::check_private,
     small_file::{self, SETTINGS_BYTES_MAX},
 };
+use atoll_wire::limits::TIMEOUT_MS_MAX;
 use serde::Deserialize;
 
 /// How long a scrub takes unless the settings say otherwise. Disks find about one damaged sector per disk and year; two
@@ -59,6 +60,17 @@ impl Default for HintLimits {
         HintLimits { bytes_per_owner_max: 256 << 20, away_max: Duration::from_secs(24 * 60 * 60) }
     }
 }
+
+/// The pause between two rounds. A tombstone is gone after one or two of them. Shorter pauses keep fewer tombstones, and cost a
+/// comparison between each two owners more often.
+pub const COLLECTION_PERIOD: Duration = Duration::from_secs(8);
+
+/// The default of [`Timers::recovery_delay`]: the longest timeout that a request may have.
+///
+/// A write that counted an acknowledgement which the node has since lost can reach its other
+/// replicas until its timeout expires. A comparison that starts earlier might find that write
+/// nowhere. A shorter delay is therefore safe only if no request has a longer timeout.
+pub const RECOVERY_DELAY: Duration = Duration::from_millis(TIMEOUT_MS_MAX as u64);
 
 /// The settings of one node.
 #[derive(Clone, Debug)]
@@ -92,6 +104,24 @@ pub struct NodeConfig {
     ///
     /// One thread needs the least processor time per request. Choose fewer than the cores where other programs need some.
     pub threads: Option<NonZeroUsize>,
+    /// Delays that tests shorten. The configuration file cannot set them.
+    pub timers: Timers,
+}
+
+/// The long delays that a test of real processes would otherwise have to wait for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Timers {
+    /// How long a node waits after data loss before a comparison with the other replicas makes its
+    /// answers count again. See [`RECOVERY_DELAY`] for the condition under which less is safe.
+    pub recovery_delay: Duration,
+    /// The pause between two rounds of tombstone collection.
+    pub collection_period: Duration,
+}
+
+impl Default for Timers {
+    fn default() -> Self {
+        Timers { recovery_delay: RECOVERY_DELAY, collection_period: COLLECTION_PERIOD }
+    }
 }
 
 #[derive(Deserialize)]
@@ -227,6 +257,7 @@ impl NodeConfig {
             scrub_period,
             clock_bound,
             threads: read.threads.map(threads).transpose()?,
+            timers: Timers::default(),
         })
     }
 

@@ -54,8 +54,10 @@ pub mod testing;
 mod threads;
 
 pub use clock::{Clock, SimulatedClock, SkewedClock, SystemClock};
-pub use collection::COLLECTION_PERIOD;
-pub use config::{CLOCK_BOUND, ConfigError, HintLimits, NodeConfig, SCRUB_PERIOD};
+pub use config::{
+    CLOCK_BOUND, COLLECTION_PERIOD, ConfigError, HintLimits, NodeConfig, RECOVERY_DELAY,
+    SCRUB_PERIOD,
+};
 pub use coordinate::MENDS_MAX;
 pub use membership::startup::LOST_WORDS;
 pub use membership::{FixedMembers, LogStanding, MembershipLog, NotProposed};

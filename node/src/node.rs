@@ -83,6 +83,8 @@ pub struct Parts {
     pub hint_limits: HintLimits,
     /// How long it takes to read everything once in the background.
     pub scrub_period: Duration,
+    /// See [`Timers::recovery_delay`](crate::config::Timers::recovery_delay).
+    pub recovery_delay: Duration,
     /// The pause between two rounds of tombstone collection. None, on all nodes of a cluster, keeps tombstones and expired values:
     /// for tests that look at them.
     pub collection_period: Option<Duration>,
@@ -163,6 +165,7 @@ impl Node {
             disk.clone(),
             traces.clone(),
             parts.hint_limits,
+            parts.recovery_delay,
         )?);
         let load_shedder = Arc::new(LoadShedder::new(&*clock));
         let permissions = Arc::new(Permissions::new(replica.buckets.clone()));

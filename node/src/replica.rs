@@ -23,9 +23,12 @@ pub(crate) mod strays;
 pub(crate) mod strong;
 pub(crate) mod trees;
 
-use std::sync::{
-    Arc, Mutex, MutexGuard,
-    atomic::{AtomicU64, Ordering},
+use std::{
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
 };
 
 use atoll_antientropy::{Actor, CausalPart, Digest, Dot, Floor, Kind, Replica, State};
@@ -92,13 +95,14 @@ impl LocalReplica {
         disk: Arc<Disk>,
         traces: Arc<Traces>,
         hint_limits: HintLimits,
+        recovery_delay: Duration,
     ) -> Result<Self, StoreError> {
         let (id, view, clock) = (cluster.id, cluster.view(), cluster.clock.clone());
         let buckets = Arc::new(Buckets::open(disk.clone(), view.bucket_n())?);
         Ok(LocalReplica {
             trees: Trees::open(disk.clone(), buckets.clone(), &cluster.secret, &view, id)?,
             disk_space: Arc::new(DiskSpace::of(disk.clone())),
-            doubt: doubt::Doubt::open(disk.clone(), clock.now())?,
+            doubt: doubt::Doubt::open(disk.clone(), clock.now(), recovery_delay)?,
             hints: Hints::open(disk.clone(), hint_limits)?,
             floors: Floors::open(disk.clone(), &view, id)?,
             steps: Steps::open(&disk)?,

@@ -228,7 +228,8 @@ async fn serve(
         start_id: rand::random(),
         hint_limits: config.hint_limits,
         scrub_period: config.scrub_period,
-        collection_period: Some(crate::COLLECTION_PERIOD),
+        recovery_delay: config.timers.recovery_delay,
+        collection_period: Some(config.timers.collection_period),
         clock_bound: config.clock_bound,
         certificate: renewal.state(),
     })

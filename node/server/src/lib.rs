@@ -14,8 +14,10 @@ use tracing_subscriber::{
 };
 
 mod faults;
+mod timers;
 
 pub use faults::{FaultArgs, FaultsNotAllowed};
+pub use timers::TimerArgs;
 
 /// Run a node.
 #[derive(Subcommand)]
@@ -45,19 +47,25 @@ Example:
         /// Fault injection
         #[command(flatten)]
         faults: FaultArgs,
+
+        /// Shorter delays for tests
+        #[command(flatten)]
+        timers: TimerArgs,
     },
 }
 
 impl NodeCommand {
     /// Returns the arguments with which `atolld` runs this command.
     pub fn to_arguments(&self) -> Vec<OsString> {
-        let NodeCommand::Run { config, first_start, default_threads, faults } = self;
+        let NodeCommand::Run { config, first_start, default_threads, faults, timers } = self;
         let mut config_option = OsString::from("--config=");
         config_option.push(config);
         let mut arguments = vec!["run".into(), config_option];
         arguments.extend(first_start.then(|| "--first-start".into()));
         arguments.extend(default_threads.map(|count| format!("--default-threads={count}").into()));
-        arguments.extend(faults.to_arguments().into_iter().map(OsString::from));
+        arguments.extend(
+            faults.to_arguments().into_iter().chain(timers.to_arguments()).map(OsString::from),
+        );
         arguments
     }
 }
@@ -70,7 +78,7 @@ const EXIT_REMOVED: u8 = 12;
 
 /// Runs a node until it receives SIGTERM or SIGINT, or until it fails. Returns the exit code.
 pub fn run(command: NodeCommand) -> ExitCode {
-    let NodeCommand::Run { config, first_start, default_threads, faults } = command;
+    let NodeCommand::Run { config, first_start, default_threads, faults, timers } = command;
     let faults = match faults.faults() {
         Ok(faults) => faults,
         Err(error) => return report(EXIT_REFUSED, &error),
@@ -83,6 +91,7 @@ pub fn run(command: NodeCommand) -> ExitCode {
         Err(error) => return report(EXIT_REFUSED, &error),
     };
     config.threads = config.threads.or(default_threads);
+    config.timers = timers.timers();
     let ready = |node, address| tracing::info!(%node, %address, "ready");
     match atoll_node::run(config, first_start, faults, ready, stop_signal().boxed_local()) {
         Ok(()) => ExitCode::SUCCESS,

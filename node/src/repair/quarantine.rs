@@ -25,7 +25,7 @@ use futures_util::{
 use tokio::time::Instant;
 
 use crate::{
-    replica::{self, LocalReplica, doubt::LAST_WRITE},
+    replica::{self, LocalReplica},
     storage::{StoreError, rows},
 };
 
@@ -126,7 +126,7 @@ async fn compare_all(
         }
         let Some((compared, row, asked_at)) = asking.next().await else { return Ok(()) };
         let Some(key) = pending.get_mut(&row) else { continue };
-        let late_enough = key.since + LAST_WRITE;
+        let late_enough = key.since + replica.doubt.recovery_delay;
         let compared = compared?;
         match compared {
             Compared::WithAll if asked_at >= late_enough => {

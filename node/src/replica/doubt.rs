@@ -24,7 +24,7 @@ use std::{
 
 use atoll_paxos::Recovery;
 use atoll_ring::{MemberState, NodeId, Owners, Partition, View};
-use atoll_wire::{Ack, limits::TIMEOUT_MS_MAX};
+use atoll_wire::Ack;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use tokio::{sync::Notify, time::Instant};
 
@@ -37,11 +37,6 @@ use crate::{
 /// doubt. A disk that damages so many has more to tell us than their names.
 pub const QUARANTINE_MAX: usize = 65_536;
 
-/// A write that had counted what this node lost may end so much later, and may reach its other owners only then. A
-/// comparison that began before that might find the write nowhere, and its acknowledgement would stand on one owner less
-/// than it says. So the data are back at once, and the doubt goes after a minute.
-pub(crate) const LAST_WRITE: Duration = Duration::from_millis(TIMEOUT_MS_MAX as u64);
-
 /// Rows read at once when a node starts. Few, because each may hold as many bytes as a key may have.
 const PAGE: usize = 64;
 
@@ -50,6 +45,8 @@ pub(crate) struct Doubt {
     disk: Arc<Disk>,
     state: Mutex<State>,
     keys_max: usize,
+    /// A comparison that starts sooner than this after a loss does not end the recovery.
+    pub(crate) recovery_delay: Duration,
     /// A key is newly in doubt.
     pub(crate) added: Notify,
 }
@@ -77,7 +74,11 @@ struct State {
 
 impl Doubt {
     /// What was in doubt when the node stopped still is.
-    pub(crate) fn open(disk: Arc<Disk>, now: Instant) -> Result<Self, StoreError> {
+    pub(crate) fn open(
+        disk: Arc<Disk>,
+        now: Instant,
+        recovery_delay: Duration,
+    ) -> Result<Self, StoreError> {
         let mut state = State { since: Some(now), ..State::default() };
         for (row, value) in disk.scan(Space::Meta, rows::DOUBT, None, usize::MAX)? {
             let value = meta::open(&row, &value)?;
@@ -103,7 +104,7 @@ impl Doubt {
             }
         }
         let (state, added) = (Mutex::new(state), Notify::new());
-        Ok(Doubt { disk, state, keys_max: QUARANTINE_MAX, added })
+        Ok(Doubt { disk, state, keys_max: QUARANTINE_MAX, recovery_delay, added })
     }
 
     /// Whether a record of this key was damaged and the key was not compared since. The row is a data row.
@@ -306,7 +307,7 @@ impl Doubt {
     }
 
     /// A partition was compared with an owner, and all that was found there is queued here. Doubt goes back by this owner
-    /// when that is on stable storage; not at all if the comparison began too early ([`LAST_WRITE`]).
+    /// when that is on stable storage; not at all if the comparison began too early ([`Self::recovery_delay`]).
     ///
     /// # Errors
     /// The storage failed.
@@ -318,7 +319,7 @@ impl Doubt {
     ) -> Result<(), StoreError> {
         let too_early = |state: &State| {
             let changed = state.owners_since.get(&partition);
-            state.since.is_some_and(|since| began < since + LAST_WRITE)
+            state.since.is_some_and(|since| began < since + self.recovery_delay)
                 || changed.is_some_and(|changed| began < *changed)
         };
         let ticket = {
@@ -508,6 +509,7 @@ mod tests {
     use atoll_wire::BucketId;
 
     use super::*;
+    use crate::config::RECOVERY_DELAY;
     use crate::storage::{Store as _, memory::MemoryStore};
 
     fn row(number: u8) -> Bytes {
@@ -526,7 +528,7 @@ mod tests {
         let (disk, _writer) =
             Disk::on_task(store.clone(), Duration::from_millis(2), None).expect("new");
         let disk = Arc::new(disk);
-        let mut doubt = Doubt::open(disk.clone(), Instant::now()).expect("memory");
+        let mut doubt = Doubt::open(disk.clone(), Instant::now(), RECOVERY_DELAY).expect("memory");
         doubt.keys_max = 2;
         let others = BTreeSet::from([NodeId(2), NodeId(3)]);
         for number in [0, 2, 4] {
@@ -534,7 +536,7 @@ mod tests {
         }
         doubt.quarantine(&row(1), damaged(), BTreeSet::new(), Instant::now(), drop);
         disk.settled().done().await.expect("memory");
-        for doubt in [doubt, Doubt::open(disk, Instant::now()).expect("memory")] {
+        for doubt in [doubt, Doubt::open(disk, Instant::now(), RECOVERY_DELAY).expect("memory")] {
             assert_eq!(doubt.key_count(), 3);
             assert!(doubt.covers_key(&row(0)) && !doubt.covers_key(&row(4)));
             assert!(doubt.covers(&row(4)) && doubt.covers_partition(Partition(0)));
@@ -551,7 +553,7 @@ mod tests {
     async fn a_comparison_ends_the_doubt_it_began_with() {
         let store = Arc::new(MemoryStore::new());
         let (disk, _writer) = Disk::on_task(store, Duration::from_millis(2), None).expect("new");
-        let doubt = Doubt::open(Arc::new(disk), Instant::now()).expect("memory");
+        let doubt = Doubt::open(Arc::new(disk), Instant::now(), RECOVERY_DELAY).expect("memory");
         doubt.quarantine(&row(0), damaged(), BTreeSet::new(), Instant::now(), drop);
         let (_, first) = doubt.keys()[0].clone();
         doubt.quarantine(&row(0), damaged(), BTreeSet::new(), Instant::now(), drop);

@@ -119,6 +119,7 @@ impl Cluster {
                 hint_limits: HintLimits::default(),
                 collection_period: None,
                 scrub_period: atoll_node::SCRUB_PERIOD,
+                recovery_delay: atoll_node::RECOVERY_DELAY,
                 clock_bound: atoll_node::CLOCK_BOUND,
                 certificate: Arc::default(),
             });

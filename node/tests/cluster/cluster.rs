@@ -264,6 +264,7 @@ impl Cluster {
             start_id: self.starts << 32,
             hint_limits: self.hint_limits,
             scrub_period: self.scrub_period,
+            recovery_delay: atoll_node::RECOVERY_DELAY,
             collection_period: self.collection_period,
             clock_bound: atoll_node::CLOCK_BOUND,
             id,

@@ -142,6 +142,7 @@ impl Place {
         let node = Node::start(Parts {
             collection_period: None,
             scrub_period: atoll_node::SCRUB_PERIOD,
+            recovery_delay: atoll_node::RECOVERY_DELAY,
             clock_bound: atoll_node::CLOCK_BOUND,
             id,
             view: Arc::new(self.view),

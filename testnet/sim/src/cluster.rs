@@ -566,6 +566,7 @@ impl Start {
             hint_limits: self.hint_limits,
             collection_period: self.collection_period,
             scrub_period: SCRUB_PERIOD,
+            recovery_delay: atoll_node::RECOVERY_DELAY,
             clock_bound: atoll_node::CLOCK_BOUND,
             certificate: Arc::default(),
         };

@@ -124,6 +124,7 @@ impl Group {
             hint_limits: HintLimits::default(),
             collection_period: None,
             scrub_period: SCRUB_PERIOD,
+            recovery_delay: atoll_node::RECOVERY_DELAY,
             clock_bound: atoll_node::CLOCK_BOUND,
             certificate: Arc::default(),
         };

@@ -1,0 +1,48 @@
+//! Options with which tests shorten the node's long delays.
+
+use std::time::Duration;
+
+use atoll_node::config::Timers;
+use clap::Args;
+
+/// Overrides of [`Timers`]. Testnets pass their environment on to the nodes, so tests use the
+/// variables.
+#[derive(Args, Debug)]
+#[command(next_help_heading = "Timers for tests (they need --allow-faults)")]
+pub struct TimerArgs {
+    /// Time after data loss until the node can finish its recovery [default: 60s]
+    ///
+    /// Strict reads can miss acknowledged writes if any request has a longer timeout than this.
+    #[arg(long, env = "ATOLL_RECOVERY_DELAY", value_name = "TIME", value_parser = duration, requires = "allow_faults")]
+    recovery_delay: Option<Duration>,
+
+    /// Pause between two rounds of tombstone collection [default: 8s]
+    #[arg(long, env = "ATOLL_GC_PERIOD", value_name = "TIME", value_parser = duration, requires = "allow_faults")]
+    gc_period: Option<Duration>,
+}
+
+impl TimerArgs {
+    pub(crate) fn timers(&self) -> Timers {
+        let default = Timers::default();
+        Timers {
+            recovery_delay: self.recovery_delay.unwrap_or(default.recovery_delay),
+            collection_period: self.gc_period.unwrap_or(default.collection_period),
+        }
+    }
+
+    pub(crate) fn to_arguments(&self) -> impl Iterator<Item = String> {
+        let options = [("recovery-delay", self.recovery_delay), ("gc-period", self.gc_period)];
+        let argument = |(name, time): (&str, Option<Duration>)| {
+            Some(format!("--{name}={}ms", time?.as_millis()))
+        };
+        options.into_iter().filter_map(argument)
+    }
+}
+
+fn duration(text: &str) -> Result<Duration, String> {
+    let time = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    match (Duration::from_millis(100)..=Duration::from_secs(3600)).contains(&time) {
+        true => Ok(time),
+        false => Err("the time must be between 100ms and 1h".into()),
+    }
+}
