@@ -8,7 +8,7 @@ use crate::testnet::{Testnet, until};
 /// them, and none is missing: the node has them back from the others. Then its journal loses its end: it comes back as another, and again nothing is missing.
 #[test]
 fn a_damaged_disk_is_repaired_by_the_others() {
-    let testnet = Testnet::up(3, 32_100);
+    let testnet = Testnet::up_with_short_timers(3, 32_100);
     let json = |arguments: &[&str]| -> Value {
         let all = [arguments, &["-o", "json"]].concat();
         serde_json::from_str(&testnet.ok(&all)).expect("JSON")

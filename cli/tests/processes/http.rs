@@ -33,8 +33,8 @@ const KEYS: &str = "/v1/buckets/default/keys/";
 /// names no context.
 #[test]
 fn bytes_go_in_and_out() {
-    let testnet = Testnet::up(3, 17_000);
-    let door = Door::of(&testnet);
+    let testnet = Testnet::shared(3);
+    let door = Door::of(testnet);
     let every_byte: Vec<u8> = (0..=u8::MAX).collect();
     for key in ["a", "cart%3A7", "2026/a.jpg", "%FF%00", "?key64=Li4", "?key64=YS8uL2I"] {
         let path = format!("{KEYS}{key}");
@@ -66,8 +66,8 @@ fn bytes_go_in_and_out() {
 /// Values that were written without knowledge of each other are all there, each with a URL; who has seen both replaces both.
 #[test]
 fn siblings_have_urls() {
-    let testnet = Testnet::up(3, 17_010);
-    let door = Door::of(&testnet);
+    let testnet = Testnet::shared(3);
+    let door = Door::of(testnet);
     let path = format!("{KEYS}cart");
     for value in ["apples", "pears"] {
         door.ask("PUT", &path, &[("Atoll-Context", "none")], value.as_bytes()).is(200);
@@ -92,11 +92,11 @@ fn siblings_have_urls() {
 /// Each kind of value takes its operations. What is sent twice under one number counts once, and a session sees its own writes.
 #[test]
 fn operations_count_once() {
-    let testnet = Testnet::up(3, 17_020);
+    let testnet = Testnet::shared(3);
     for kind in ["counter", "set", "flag", "max", "map"] {
         testnet.create_bucket(kind, kind);
     }
-    let door = Door::of(&testnet);
+    let door = Door::of(testnet);
     let read = |kind: &str| door.get(&format!("/v1/buckets/{kind}/keys/a")).is(200).json();
     let post = |kind: &str, headers: Headers<'_>, operation: Value| {
         let path = format!("/v1/buckets/{kind}/keys/a");
@@ -151,9 +151,9 @@ fn operations_count_once() {
 /// In a strong bucket a condition holds; in any other one it is refused. A transaction does all or nothing, and whoever watches hears of it.
 #[test]
 fn strong_keys_have_conditions() {
-    let testnet = Testnet::up(3, 17_030);
+    let testnet = Testnet::shared(3);
     testnet.create_bucket("seats", "strong");
-    let door = Door::of(&testnet);
+    let door = Door::of(testnet);
     let path = "/v1/buckets/seats/keys/12A";
     let absent = [("If-None-Match", "*")];
     let first = door.ask("PUT", path, &absent, b"ann").is(200);
@@ -192,7 +192,7 @@ fn a_revoked_token_hears_no_more_events() {
     let testnet = Testnet::up(1, 17_110);
     testnet.create_bucket("seats", "strong");
     let door = Door::of(&testnet);
-    let reader = door.reader(&testnet);
+    let reader = door.reader(&testnet, "reader");
     let mut stream = reader.send("GET", "/v1/buckets/seats/watch/a", &[], b"");
     let mut status = [0; 12];
     stream.read_exact(&mut status).expect("an answer");
@@ -207,9 +207,9 @@ fn a_revoked_token_hears_no_more_events() {
 /// They were answered with 200 and a stream of problems that never ended.
 #[test]
 fn keys_that_cannot_be_are_not_watched() {
-    let testnet = Testnet::up(1, 17_120);
+    let testnet = Testnet::shared(1);
     testnet.create_bucket("seats", "strong");
-    let door = Door::of(&testnet);
+    let door = Door::of(testnet);
     for key in [String::new(), "a".repeat(5000)] {
         door.ask("HEAD", &format!("/v1/buckets/seats/watch/{key}"), &[], b"").is(400);
     }
@@ -218,10 +218,10 @@ fn keys_that_cannot_be_are_not_watched() {
 /// Answers without an `ETag` told caches to keep them and to revalidate, which they cannot.
 #[test]
 fn only_what_has_a_tag_is_cached() {
-    let testnet = Testnet::up(1, 17_130);
-    let door = Door::of(&testnet);
-    door.put(&format!("{KEYS}a"), b"x").is(200);
-    assert_eq!(door.get(&format!("{KEYS}a")).header("cache-control"), "no-cache");
+    let testnet = Testnet::shared(1);
+    let door = Door::of(testnet);
+    door.put(&format!("{KEYS}cached"), b"x").is(200);
+    assert_eq!(door.get(&format!("{KEYS}cached")).header("cache-control"), "no-cache");
     assert_eq!(door.get("/v1/status").header("cache-control"), "no-store");
 }
 
@@ -259,23 +259,23 @@ fn old_keys_take_numbered_changes() {
 /// A read could not show a token over HTTP; and token 0 passed every fence, there and on the command line.
 #[test]
 fn no_older_token_passes_a_fence() {
-    let testnet = Testnet::up(1, 17_150);
+    let testnet = Testnet::shared(1);
     testnet.create_bucket("wiki", "strong");
-    let door = Door::of(&testnet);
+    let door = Door::of(testnet);
     let with = |token: u64| format!("/v1/buckets/wiki/keys/page?token={token}");
     door.get(&with(5)).problem(404, "no value");
     door.put(&with(4), b"x").problem(409, "token too old");
     door.put(&with(0), b"x").problem(400, "bad request");
     assert_eq!(testnet.run(&["put", "page", "x", "--bucket", "wiki", "--token", "0"]).code, 2);
-    door.reader(&testnet).get(&with(9)).problem(403, "not permitted");
+    door.reader(testnet, "fence-reader").get(&with(9)).problem(403, "not permitted");
     door.put(&with(5), b"x").is(200);
 }
 
 /// A key of a batch fails alone, a batch that makes no sense changes nothing, and a reader's token changes nothing either.
 #[test]
 fn many_keys_have_an_outcome_each() {
-    let testnet = Testnet::up(1, 17_160);
-    let door = Door::of(&testnet);
+    let testnet = Testnet::shared(1);
+    let door = Door::of(testnet);
     let many = |door: &Door, batch: Value| {
         door.ask("POST", "/v1/buckets/default/many?timeout=10s", &[], batch.to_string().as_bytes())
     };
@@ -294,7 +294,7 @@ fn many_keys_have_an_outcome_each() {
 
     many(&door, json!({"change": [put("a"), put("a")]})).problem(400, "bad request");
     many(&door, json!({"change": [put("a")], "get": vec!["a"; 256]})).problem(400, "bad request");
-    let reader = door.reader(&testnet);
+    let reader = door.reader(testnet, "batch-reader");
     many(&reader, json!({"change": [put("a")]})).problem(403, "not permitted");
     let read = many(&reader, json!({"get": vec!["a"; 256]})).is(200).json();
     assert_eq!(read["found"][255]["values"][0]["text"], "new");
@@ -303,8 +303,8 @@ fn many_keys_have_an_outcome_each() {
 /// A listing comes in pages, or as lines of which the last one says that it was all.
 #[test]
 fn listings_say_that_they_are_done() {
-    let testnet = Testnet::up(1, 17_040);
-    let door = Door::of(&testnet);
+    let testnet = Testnet::shared(1);
+    let door = Door::of(testnet);
     for number in 0..25 {
         door.put(&format!("{KEYS}item-{number}"), b"v").is(200);
     }
@@ -382,8 +382,8 @@ fn what_is_wrong_is_refused() {
 /// Each path, method and option that `/openapi.json` names is there, and no other one.
 #[test]
 fn the_description_is_true() {
-    let testnet = Testnet::up(1, 17_070);
-    let door = Door::of(&testnet);
+    let testnet = Testnet::shared(1);
+    let door = Door::of(testnet);
     let description = door.get("/openapi.json").is(200).json();
     let paths = description["paths"].as_object().expect("paths");
     assert!(paths.len() > 10, "{paths:?}");
@@ -538,8 +538,8 @@ impl Door {
     }
 
     /// The same door with a new token, `reader`, that may only read.
-    fn reader(&self, testnet: &Testnet) -> Door {
-        let token = testnet.ok(&["serve", "token", "create", "reader", "--may", "read"]);
+    fn reader(&self, testnet: &Testnet, name: &str) -> Door {
+        let token = testnet.ok(&["serve", "token", "create", name, "--may", "read"]);
         let reader = Door { address: self.address.clone(), token: token.trim().to_owned() };
         until("the door knows the new token", || reader.get("/v1/ring").status == 200);
         reader

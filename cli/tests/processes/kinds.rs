@@ -119,7 +119,7 @@ async fn a_session_never_reads_backwards() {
 /// The wrong kind is named, by the node and by the program, and nothing changes.
 #[tokio::test]
 async fn the_wrong_kind_is_named() {
-    let testnet = Testnet::up(1, 25_300);
+    let testnet = Testnet::shared(1);
     testnet.ok(&["bucket", "create", "tags", "--kind", "set", "--n", "1", "--timeout", TIMEOUT]);
     let refused = testnet.run(&["counter", "incr", "k", "--bucket", "tags"]);
     assert_eq!(refused.code, 2, "{refused:?}");
@@ -139,7 +139,7 @@ async fn the_wrong_kind_is_named() {
 /// be used in two places at once, be missing or be read-only.
 #[tokio::test]
 async fn counting_needs_nothing_of_this_machine() {
-    let testnet = Testnet::up(3, 25_400);
+    let testnet = Testnet::shared(3);
     testnet.create_bucket("visits", "counter");
     let profile = testnet.folder().join("profile.toml");
     let profile = profile.to_str().expect("a name in UTF-8");

@@ -1,7 +1,8 @@
 //! Real processes, real sockets, real disks: the program as a user has it.
 //!
-//! Each test has a testnet of its own in a temporary home. They are few and slow (seconds); what can be asked on virtual
-//! time is asked in `node/tests/cluster`.
+//! A test that stops nodes or changes the cluster has a testnet of its own; the others share one.
+//! Prefer `node/tests/cluster`, which runs on virtual time. These tests need all executables to be
+//! up to date, so run them with `cargo test --workspace --test processes [FILTER]`.
 
 mod attacks;
 mod backup;
@@ -11,6 +12,7 @@ mod command_count;
 mod crowd;
 mod damage;
 mod dump;
+mod executables;
 mod explain;
 mod failing_disk;
 mod faults;

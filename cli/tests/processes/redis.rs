@@ -48,8 +48,8 @@ fn tokens_are_passwords() {
 /// Each database offers what its bucket can promise, and shares its values with the command line.
 #[test]
 fn databases_are_buckets() {
-    let testnet = Testnet::up_with_partitions(3, 19_610, 16);
-    let door = Door::open(&testnet, &["strong", "counter", "set", "register"]);
+    let testnet = Testnet::shared(3);
+    let door = Door::open(testnet, &["strong", "counter", "set", "register"]);
     door.client().check(&[
         ("SETNX k v", "-ERR ATOLL SETNX needs one order of all writes: SELECT 1, the strong…"),
         ("SET k v NX", "-ERR ATOLL SET NX needs one order…"),
@@ -100,8 +100,8 @@ fn a_connection_reads_its_own_writes() {
 /// Clients at two doors move units between two strong keys. Nobody sees half a transfer, and none is lost.
 #[test]
 fn transactions_are_atomic_across_doors() {
-    let testnet = Testnet::up_with_partitions(3, 19_630, 16);
-    let doors = [Door::open(&testnet, &["strong"]), Door::open(&testnet, &["strong"])];
+    let testnet = Testnet::shared(3);
+    let doors = [Door::open(testnet, &["strong"]), Door::open(testnet, &["strong"])];
     let transfer = |door: &Door| {
         let mut client = door.client();
         client.ask("SELECT 1");
@@ -131,8 +131,8 @@ fn transactions_are_atomic_across_doors() {
 /// An increment may skip its read. What another client has made of the key meanwhile stays as it is.
 #[test]
 fn an_increment_harms_no_other_value() {
-    let testnet = Testnet::up_with_partitions(1, 19_640, 16);
-    let door = Door::open(&testnet, &[]);
+    let testnet = Testnet::shared(1);
+    let door = Door::open(testnet, &[]);
     let (mut ann, mut ben) = (door.client(), door.client());
     let greatest = i64::MAX.to_string();
     for value in ["text", &greatest] {
@@ -151,8 +151,8 @@ fn an_increment_harms_no_other_value() {
 /// A hash that had once had a thousand names took no new one.
 #[test]
 fn removed_names_make_room() {
-    let testnet = Testnet::up_with_partitions(1, 19_670, 16);
-    let door = Door::open(&testnet, &[]);
+    let testnet = Testnet::shared(1);
+    let door = Door::open(testnet, &[]);
     let pairs: String = (0..1000).map(|number| format!(" {number} v")).collect();
     door.client().check(&[
         (&format!("HSET h{pairs}"), ":1000"),
@@ -238,12 +238,12 @@ fn limits_hold() {
 /// All commands of one read ran before any reply was sent, so a short pipeline of large GETs ended its connection.
 #[test]
 fn replies_of_a_pipeline_may_exceed_the_budget() {
-    let testnet = Testnet::up_with_partitions(1, 19_690, 16);
-    let door = Door::open(&testnet, &[]);
+    let testnet = Testnet::shared(1);
+    let door = Door::open(testnet, &[]);
     let large = "v".repeat(256 << 10);
     let mut client = door.client();
-    client.check(&[(&format!("SET k {large}"), "+OK")]);
-    client.send(["GET k"; 300]);
+    client.check(&[(&format!("SET large {large}"), "+OK")]);
+    client.send(["GET large"; 300]);
     client.0.get_ref().shutdown(Shutdown::Write).expect("a socket");
     assert!((0..300).all(|_| client.reply() == large));
 }

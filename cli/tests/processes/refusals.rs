@@ -76,7 +76,7 @@ fn a_cluster_that_is_down_is_exit_4() {
 /// Values of the greatest length pass, a byte more does not.
 #[test]
 fn the_value_limit_is_exact() {
-    let testnet = Testnet::up(3, 23_800);
+    let testnet = Testnet::shared(3);
     let put = |bytes: usize| {
         let file = testnet.folder().join("value");
         std::fs::write(&file, vec![b'v'; bytes]).expect("writable");

@@ -4,7 +4,7 @@ use crate::testnet::{Testnet, until};
 
 #[test]
 fn a_deleted_key_is_seen_to_go() {
-    let testnet = Testnet::up(3, 22_400);
+    let testnet = Testnet::up_with_short_timers(3, 22_400);
     let remains = || testnet.run(&["debug", "remains", "ann"]);
     testnet.ok(&["put", "ann", "x", "-w", "3"]);
     let held = remains();

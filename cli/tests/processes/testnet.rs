@@ -1,8 +1,10 @@
 //! A testnet of a test's own, spoken to by the program and by the client library.
 
 use std::{
+    os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
-    process::{Command, Output},
+    process::{Child, Command, Output, Stdio},
+    sync::OnceLock,
     time::{Duration, Instant},
 };
 
@@ -10,6 +12,10 @@ use atoll_client::{Client, Profile};
 
 /// For requests whose timeout is not the subject. The default of 1 s is less than a busy disk may stall.
 pub const TIMEOUT: &str = "10s";
+
+/// The environment of nodes with short timers. Such nodes must allow faults.
+pub const SHORT_TIMERS: [(&str, &str); 2] =
+    [("ATOLL_RECOVERY_DELAY", TIMEOUT), ("ATOLL_GC_PERIOD", "500ms")];
 
 /// Longer than anything takes on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -34,6 +40,47 @@ impl Testnet {
     /// from there on Linux hands out ports to clients, also that of a node that is down for a moment.
     pub fn up(nodes: u32, base_port: u16) -> Testnet {
         Testnet::up_with(nodes, base_port, &[])
+    }
+
+    /// Returns the testnet with one node or with three that tests share.
+    ///
+    /// Its users run concurrently. They must not stop nodes, inject faults or change the ring, and
+    /// must write only keys and tokens that no other test uses.
+    pub fn shared(nodes: u32) -> &'static Testnet {
+        static ONE: OnceLock<(Testnet, Child)> = OnceLock::new();
+        static THREE: OnceLock<(Testnet, Child)> = OnceLock::new();
+        let (shared, base_port) = match nodes {
+            1 => (&ONE, 17_040),
+            3 => (&THREE, 17_000),
+            _ => panic!("no shared testnet has {nodes} nodes"),
+        };
+        let (testnet, _) = shared.get_or_init(|| {
+            let testnet = Testnet::up(nodes, base_port);
+            let cleanup = testnet.remove_at_exit();
+            (testnet, cleanup)
+        });
+        testnet
+    }
+
+    /// Starts a process that removes the testnet when its standard input is closed, which happens
+    /// when the test process exits. A static value is never dropped, so `Drop` cannot do this.
+    fn remove_at_exit(&self) -> Child {
+        let script = r#"read -r _; "$0" testnet down dev; rm -rf "$ATOLL_HOME""#;
+        Command::new("sh")
+            .args(["-c", script, env!("CARGO_BIN_EXE_atoll")])
+            .env("ATOLL_HOME", self.home.path())
+            .process_group(0) // survives Ctrl-C
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .expect("sh starts")
+    }
+
+    /// Starts nodes that allow faults, recover from data loss after [`TIMEOUT`] instead of a minute,
+    /// and collect tombstones every half second. No request may have a longer timeout.
+    pub fn up_with_short_timers(nodes: u32, base_port: u16) -> Testnet {
+        Testnet::make(nodes, base_port, 1024, &SHORT_TIMERS, &["--allow-faults"])
     }
 
     /// Starts nodes whose processes have these variables set.

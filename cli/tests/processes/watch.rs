@@ -78,7 +78,7 @@ fn status_goes_on_while_somebody_reads() {
 /// Without a terminal there is nothing to draw on, and it says what to use instead.
 #[test]
 fn watch_needs_a_terminal() {
-    let testnet = Testnet::up(1, 13_300);
+    let testnet = Testnet::shared(1);
     for arguments in [&["testnet", "watch"][..], &["testnet", "watch", "-o", "json"]] {
         let ran = testnet.run(arguments);
         assert_eq!(ran.code, 2, "{ran:?}");
