@@ -284,7 +284,7 @@ fn check_started(wish: &Wish, statuses: &[(NodeId, Option<NodeStatus>)]) -> Resu
     }
     let what = format!("{node} does not answer, and what moves to it would wait for it");
     Err(Failed::unchanged(what)
-        .hint("start it first, on its host: atoll node run --config DIR/node.toml --first-start"))
+        .hint("start it first, on its host: atolld run --config DIR/node.toml --first-start"))
 }
 
 /// Whether a node answers, or another one hears it.

@@ -457,7 +457,7 @@ Next:
        ssh {ip} mkdir -p /etc/atoll
        scp -rp {folder} {ip}:/etc/atoll/
   2. Start the node there. With --first-start this once, later without it:
-       atoll node run --config /etc/atoll/{node}/node.toml --first-start
+       atolld run --config /etc/atoll/{node}/node.toml --first-start
   3. Ask them how they are:
        export ATOLL_CLUSTER={operator}
        atoll status

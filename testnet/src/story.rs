@@ -6,7 +6,7 @@
 //!
 //! Everything here is pure: [`parse`](Story::parse) finds each mistake with its line and column, [`Values`] puts captured
 //! values into command lines and texts, [`Expect`] judges what was heard, [`Ending`] is the verdict. Who runs the commands and
-//! tells the story is the program (`cli/src/testnet/story`).
+//! tells the story is the program (`cli/tools/src/testnet/story`).
 
 use std::{fmt, time::Duration};
 

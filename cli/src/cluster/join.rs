@@ -135,7 +135,7 @@ async fn from_file(
         let what = format!("{node} is registered, but {error}");
         Failed::new(Exit::Other, what).hint(format!("atoll cluster leave {node}, and begin anew"))
     })?;
-    let start = format!("atoll node run --config {} --first-start", absolute(&config).display());
+    let start = format!("atolld run --config {} --first-start", absolute(&config).display());
     let asks_later = args.later || (!args.options.commit.yes && !std::io::stdin().is_terminal());
     if asks_later && format != Format::Table {
         let (epoch, config) = (view.epoch(), absolute(&config));

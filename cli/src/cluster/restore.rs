@@ -37,7 +37,7 @@ use crate::{
 #[command(after_help = "\
 One node has lost its disk, the others serve. On its host, while it is stopped:
   atoll cluster restore /backups/monday --config /etc/atoll/n2/node.toml
-  atoll node run --config /etc/atoll/n2/node.toml
+  atolld run --config /etc/atoll/n2/node.toml
 
 Every node is lost. On each host the same, and only then start them:
   atoll cluster restore /backups/monday --config /etc/atoll/n1/node.toml --whole-cluster
@@ -97,7 +97,7 @@ async fn one_node(args: &RestoreArgs, set: &BackupSet, path: &Path, format: Form
     let done = vec![(config, restored)];
     say(set, None, &done, format);
     if format == Format::Table {
-        let start = format!("atoll node run --config {}", path.display());
+        let start = format!("atolld run --config {}", path.display());
         match extent {
             Extent::OneNode => println!("Now start it, as ever: {start}"),
             Extent::WholeCluster => {

@@ -178,7 +178,7 @@ fn tokens_and_refusals() {
     }
     refused_join(&late, &free_address(26_560), &["expired", next]);
     // nothing moves to a node that was not started
-    refused(&["cluster", "join", "n4", "--yes"], &["n4 does not answer", "atoll node run"]);
+    refused(&["cluster", "join", "n4", "--yes"], &["n4 does not answer", "atolld run"]);
 
     // members
     refused(&["cluster", "alter", "n1", "--weight", "0"], &["weight 0", "atoll cluster leave n1"]);

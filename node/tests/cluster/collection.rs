@@ -1,6 +1,6 @@
 //! Tombstone collection and expiry: deleted data leaves no row, nothing of it comes back, and nothing that lives goes with it.
 //!
-//! `testnet/sim/tests/collection.rs` runs the public tests again, each with a deliberate bug that it must notice.
+//! `testnet/sim/tests/integration/collection.rs` runs the public tests again, each with a deliberate bug that it must notice.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
