@@ -1,7 +1,7 @@
 //! The node: everything that waits.
 //!
 //! Follow one PUT: [`node`] takes the request from the transport and routes it, `coordinate/write` tells its story
-//! (turn, delta, other owners, tally, receipt), `replica` is the other owners' part, [`storage`] makes it last, `hints`
+//! (turn, delta, other owners, tally, receipt), `replica` is the other owners' part, [`storage`] makes it last, `replica/hints`
 //! keeps it for whoever was silent. A GET is told in `coordinate/get`; `repair` compares owners when nobody asks. What decides (quorums, joins, placement) is pure
 //! and lives in `ring` and `antientropy`; here it is only asked.
 //!

@@ -122,7 +122,7 @@ pub(crate) async fn begin(
     Ok((Began { incarnation, unclean_starts, id, commit, is_restored }, past))
 }
 
-/// The whole way, from the start to the first request served. Comes back when the node serves.
+/// Asks the peers what they remember of this node, and returns the actor under which it may serve.
 pub(crate) async fn rise(replica: &LocalReplica, past: Past) -> Result<Actor, StoreError> {
     let others = replica.cluster.others();
     replica.lifecycle.note_rising("asks the other nodes what they remember of it");
