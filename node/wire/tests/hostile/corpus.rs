@@ -317,7 +317,7 @@ fn views() -> Entries {
         named("view-of-4097-members", {
             let mut bytes = head.to_vec();
             bytes.extend([0x81, 0x20]);
-            bytes.extend(member.repeat(400)); // and then it ends
+            bytes.extend(member.repeat(260)); // and then it ends
             framed(&bytes)
         }),
         named("view-cut", framed(&binary[..binary.len() - 5])),
