@@ -209,3 +209,19 @@ async fn counting_needs_nothing_of_this_machine() {
     assert!(refused.stderr.contains("one number stands for one change"), "{refused:?}");
     assert_eq!(read(), 30);
 }
+
+#[test]
+fn siblings_are_resolved_by_keeping_or_replacing() {
+    let testnet = Testnet::up(1, 31_700);
+    let put_blind = |value| testnet.ok(&["put", "cart", value, "--blind"]);
+    put_blind("apples");
+    put_blind("pears");
+    let listed = testnet.ok(&["siblings", "cart"]);
+    assert!(listed.contains("apples") && listed.contains("pears"), "{listed}");
+    assert_eq!(testnet.run(&["siblings", "cart", "--keep", "3"]).code, 2);
+    testnet.ok(&["siblings", "cart", "--keep", "2"]);
+    assert_eq!(testnet.ok(&["get", "cart", "--raw"]), "pears");
+    put_blind("plums");
+    testnet.ok(&["siblings", "cart", "--replace", "both"]);
+    assert_eq!(testnet.ok(&["get", "cart", "--raw"]), "both");
+}

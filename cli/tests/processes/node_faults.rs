@@ -99,3 +99,23 @@ fn a_certificate_expires_and_is_renewed() {
     let log = testnet.log(2);
     assert_eq!(log.matches("certificate renewed").count(), 2, "it was never restarted: {log}");
 }
+
+/// Process faults use the same grammar and node selection as all other faults.
+#[test]
+fn process_faults_apply_to_the_selected_nodes() {
+    let testnet = Testnet::up(3, 31_750);
+    let add = |fault: &str| {
+        let fault: Vec<&str> = fault.split(' ').collect();
+        testnet.ok(&[&["testnet", "fault", "add", "-o", "plain"], &fault[..]].concat())
+    };
+    let killed = add("kill all --random 1 --seed 7");
+    assert_eq!(killed.lines().count(), 1, "{killed}");
+    assert_eq!(add("restart all --random 1 --seed 7"), killed);
+    testnet.until_healthy();
+
+    assert_eq!(add("fail-sync n2 30"), "n2\n");
+    until("the storage of n2 fails", || {
+        testnet.run(&["put", "k", "v", "-w", "all"]);
+        testnet.run(&["testnet", "status"]).stdout.contains("dead")
+    });
+}
