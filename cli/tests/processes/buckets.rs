@@ -90,7 +90,7 @@ fn what_cannot_be_says_why() {
         (&["alter", "a", "-w", "3"], 2, "w=3"),
         (&["drop", "default", "--yes"], 2, "cannot be dropped"),
         (&["drop", "b", "--yes"], 2, "no bucket `b`"),
-        (&["show", "a@12"], 2, "8 to 32 hexadecimal digits"),
+        (&["list", "a@12"], 2, "8 to 32 hexadecimal digits"),
     ];
     for (arguments, code, words) in cases {
         let ran = testnet.run(&[&["bucket"], *arguments].concat());

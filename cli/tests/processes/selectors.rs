@@ -97,7 +97,10 @@ fn one_time_line(testnet: &Testnet) {
     };
     let all = documents(&["--merged"]);
     let times: Vec<&str> = all.iter().filter_map(|line| line["time"].as_str()).collect();
-    assert_eq!((times.is_sorted(), times.len()), (true, merged.lines().count()));
+    assert!(times.is_sorted(), "{times:?}");
+    // The nodes keep logging, so the count is compared with a reading before and one after.
+    let later = testnet.ok(&["testnet", "logs", "--merged"]);
+    assert!((merged.lines().count()..=later.lines().count()).contains(&times.len()), "{later}");
     for document in documents(&["minority"]) {
         assert_eq!(document["schema"], "atoll.testnet-log/v1");
         assert_eq!(document["node"], "n3");
