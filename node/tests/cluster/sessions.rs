@@ -53,7 +53,10 @@ async fn a_session_never_reads_backwards_while_owners_are_paused_in_turn() {
         let mut sessions = [Session::default(), Session::default()];
         let (mut seen, mut seen_plainly) = ([0, 0], 0);
         let (mut satisfied, mut not_satisfied, mut backwards) = (0, 0, 0);
-        for turn in 1..=300_i64 {
+        let mut turn = 0_i64;
+        // A read without a session rarely goes back, so continue until the schedule produces one.
+        while turn < 300 || (backwards == 0 && turn < 3000) {
+            turn += 1;
             if turn % 5 == 1 {
                 owners.iter().for_each(|owner| cluster.network.wake(*owner));
                 cluster.network.pause(owners[(turn / 5 % 3) as usize]);
@@ -85,7 +88,7 @@ async fn a_session_never_reads_backwards_while_owners_are_paused_in_turn() {
                 }
             }
         }
-        assert!(satisfied > 300, "{kind}: {satisfied} were answered, {not_satisfied} were not");
+        assert!(satisfied > turn, "{kind}: {satisfied} were answered, {not_satisfied} were not");
         assert!(backwards > 0, "{kind}: without a session nothing ever went back");
     }
 }
