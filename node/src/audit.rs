@@ -15,13 +15,14 @@ use std::{
     net::SocketAddr,
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
 use atoll_ring::{Command, NodeId};
 use atoll_transport::Holder;
 use atoll_wire::{BucketId, Change, Envelope, Reply, Request, Role, bucket::Entry};
+use parking_lot::Mutex;
 use serde::Serialize;
 
 /// Bytes of a file: about 80,000 lines.
@@ -104,7 +105,7 @@ impl AuditLog {
     pub(crate) fn refused(&self, who: &Holder, from: Option<SocketAddr>, what: &str, why: &str) {
         let now = SystemTime::now();
         let more = {
-            let refused = &mut self.state.lock().expect("no panic holds it").refused;
+            let refused = &mut self.state.lock().refused;
             if refused.len() >= REFUSED_MAX && !refused.contains_key(&who.id) {
                 refused.clear();
             }
@@ -137,7 +138,7 @@ impl AuditLog {
         };
         let mut line = serde_json::to_vec(&line).expect("plain data");
         line.push(b'\n');
-        let mut state = self.state.lock().expect("no panic holds it");
+        let mut state = self.state.lock();
         if let Err(error) = self.append(&mut state, &line) {
             tracing::warn!(%error, file = %self.path.display(), "the audit log cannot be written");
         }

@@ -14,14 +14,12 @@
 //! clients are served the pages are small and leave time between them (`REST_PER_PAGE`). Until the backup ends, the engine keeps what
 //! is overwritten and removed.
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use atoll_ring::NodeId;
 use atoll_wire::{Backup, BackupPage, BackupRow, ErrorCode, Failure, Reply, limits::DUMP_ROWS_MAX};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, Semaphore},
     time::Instant,
@@ -113,10 +111,6 @@ impl Backups {
         Backups { id, clock, disk, tasks, activity, state, turn, moved_on }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no panic holds it")
-    }
-
     /// To be awaited before anything is removed because others have it. Returns at once, unless a backup was announced whose
     /// snapshot is not taken yet.
     pub(crate) async fn removal(&self) {
@@ -124,7 +118,7 @@ impl Backups {
             let moved_on = self.moved_on.notified();
             tokio::pin!(moved_on);
             moved_on.as_mut().enable();
-            let until = match &*self.state() {
+            let until = match &*self.state.lock() {
                 State::Announced { at, .. } => *at + ANNOUNCED_MAX,
                 State::Nothing | State::Taken(_) => return,
             };
@@ -152,7 +146,7 @@ pub(crate) async fn answer(backups: Arc<Backups>, asked: Backup) -> Reply {
 /// Page 0: from now on nothing is removed that others have.
 fn announce(backups: &Backups, backup: u128) -> Result<(), Failure> {
     let now = backups.clock.now();
-    let mut state = backups.state();
+    let mut state = backups.state.lock();
     if let State::Taken(taken) = &*state
         && taken.backup != backup
         && taken.snapshot.is_some()
@@ -172,7 +166,7 @@ fn announce(backups: &Backups, backup: u128) -> Result<(), Failure> {
 
 /// Page 1: this is the moment.
 async fn take(backups: &Arc<Backups>, backup: u128) -> Result<(), Failure> {
-    match &*backups.state() {
+    match &*backups.state.lock() {
         State::Announced { backup: announced, at }
             if *announced == backup && backups.clock.now() - *at < ANNOUNCED_MAX => {}
         State::Taken(taken) if taken.backup == backup => return Ok(()), // asked once more
@@ -189,14 +183,14 @@ async fn take(backups: &Arc<Backups>, backup: u128) -> Result<(), Failure> {
         last: (0, BackupPage::default()),
         heard: backups.clock.now(),
     };
-    *backups.state() = State::Taken(taken);
+    *backups.state.lock() = State::Taken(taken);
     backups.moved_on.notify_waiters();
     backups.tasks.spawn(forget_when_silent(backups.clone(), backup));
     Ok(())
 }
 
 async fn next_page(backups: &Backups, asked: &Backup) -> Result<BackupPage, Failure> {
-    let taken = match &mut *backups.state() {
+    let taken = match &mut *backups.state.lock() {
         State::Announced { .. } if asked.page == 0 => return Ok(BackupPage::default()),
         State::Taken(taken) if taken.backup == asked.backup => {
             taken.heard = backups.clock.now();
@@ -220,7 +214,7 @@ async fn next_page(backups: &Backups, asked: &Backup) -> Result<BackupPage, Fail
     let ends = place.0 == ORDER.len();
     let page = BackupPage { rows_in_all: taken.rows_in_all, ends, rows: Bytes::new() };
     let page = page.with(&rows);
-    if let State::Taken(now) = &mut *backups.state()
+    if let State::Taken(now) = &mut *backups.state.lock()
         && now.backup == asked.backup
     {
         (now.place, now.last, now.heard) = (place, (asked.page, page.clone()), backups.clock.now());
@@ -267,12 +261,12 @@ fn gather(
 /// Lets go of the snapshot when it has been told to the end, or nobody asks any more.
 async fn forget_when_silent(backups: Arc<Backups>, backup: u128) {
     loop {
-        let silent_from = match &*backups.state() {
+        let silent_from = match &*backups.state.lock() {
             State::Taken(taken) if taken.backup == backup => taken.heard,
             State::Announced { .. } | State::Taken(_) | State::Nothing => return,
         };
         if backups.clock.now() - silent_from >= SILENT_MAX {
-            *backups.state() = State::Nothing;
+            *backups.state.lock() = State::Nothing;
             return;
         }
         tokio::time::sleep_until(silent_from + SILENT_MAX).await;

@@ -4,15 +4,13 @@
 //! data and does not change the view: `membership` decides on changes, and `node/views` installs
 //! them.
 
-use std::{
-    sync::{Arc, RwLock},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use atoll_antientropy::Secret;
 use atoll_ring::{Epoch, NodeId, Partitions, Token, View};
 use atoll_transport::Transport;
 use atoll_wire::{BucketId, Envelope, Request, Role, limits::TIMEOUT_MS_MAX};
+use parking_lot::RwLock;
 use tokio::time::Instant;
 
 use crate::{
@@ -94,13 +92,13 @@ impl Cluster {
 
     /// The present view.
     pub(crate) fn view(&self) -> Arc<View> {
-        self.view.read().expect("no panic holds it").clone()
+        self.view.read().clone()
     }
 
     /// Installs a view and returns the previous one. The caller must update all subsystems in the
     /// same step.
     pub(crate) fn replace_view(&self, next: Arc<View>) -> Arc<View> {
-        std::mem::replace(&mut *self.view.write().expect("no panic holds it"), next)
+        std::mem::replace(&mut *self.view.write(), next)
     }
 
     /// Every other member.

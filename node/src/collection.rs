@@ -15,7 +15,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard},
+    sync::Arc,
     time::Duration,
 };
 
@@ -28,6 +28,7 @@ use atoll_wire::{
     limits::BUCKET_N_MAX,
 };
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::{
@@ -104,7 +105,7 @@ impl Collection {
     }
 
     pub(crate) fn status(&self) -> Status {
-        let state = self.state();
+        let state = self.state.lock();
         let oldest = state.wanted.values().map(|(_, since)| *since).min();
         let lag = oldest.map_or(Duration::ZERO, |since| self.clock.now() - since);
         let obstacle = match self.period {
@@ -124,16 +125,12 @@ impl Collection {
             obstacle,
         }
     }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no panic holds it")
-    }
 }
 
 /// Raises floors of this node, and has the tombstones under them removed. The caller knows that the records reflect every event
 /// under them.
 fn raise(collection: &Collection, floors: ShardFloors) {
-    collection.state().raised.extend(floors.keys().map(|shard| shard.partition));
+    collection.state.lock().raised.extend(floors.keys().map(|shard| shard.partition));
     collection.replica.floors.raise(floors);
 }
 

@@ -17,12 +17,13 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, OnceLock},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
 use atoll_ring::{Epoch, NodeId, Owners, Partition, View, leaving};
 use atoll_wire::{MoveReport, MovesReport};
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::{
@@ -119,7 +120,7 @@ pub(crate) fn report(rebalance: &Rebalance) -> MovesReport {
     let log = rebalance.log.standing();
     let view = rebalance.cluster.view();
     rebalance.follow(&view, rebalance.cluster.id);
-    let state = rebalance.state();
+    let state = rebalance.state.lock();
     let of = |(partition, book): (&Partition, &Book)| {
         let total = match book.joins {
             true => book.total(),
@@ -195,7 +196,7 @@ impl Rebalance {
 
     /// The books follow the view: they are of its sessions.
     fn follow(&self, view: &View, me: NodeId) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.books.retain(|partition, book| {
             view.moves().contains_key(partition) && view.last_changed(*partition) == book.session
         });
@@ -216,7 +217,7 @@ impl Rebalance {
 
     /// Enters something into the book of a session, if it still is one.
     fn book(&self, partition: Partition, session: Epoch, enter: impl FnOnce(&mut Book)) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if let Some(book) = state.books.get_mut(&partition)
             && book.session == session
         {
@@ -226,11 +227,11 @@ impl Rebalance {
 
     /// Everything of this session is here, on stable storage.
     fn copied(&self, partition: Partition, session: Epoch) {
-        self.state().copied.insert(partition, session);
+        self.state.lock().copied.insert(partition, session);
     }
 
     fn has_copied(&self, partition: Partition, session: Epoch) -> bool {
-        self.state().has_copied(partition, session)
+        self.state.lock().has_copied(partition, session)
     }
 
     /// A turn to ask for a page and to join it.
@@ -245,11 +246,7 @@ impl Rebalance {
 
     /// Voters that are wanted could not be had, and why; empty = no others are wanted.
     pub(crate) fn voters_wait(&self, why: String) {
-        self.state().voters_wait = why;
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no panic holds it")
+        self.state.lock().voters_wait = why;
     }
 }
 

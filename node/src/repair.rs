@@ -13,7 +13,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -21,6 +21,7 @@ use std::{
 
 use atoll_ring::{Epoch, NodeId, Partition, View};
 use atoll_wire::{PartitionRepair, RepairReport, RepairStarted, Roots};
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, Semaphore},
     time::Instant,
@@ -168,7 +169,7 @@ impl Repair {
 
     /// Partitions have other owners from now on. What is newly shared was never compared.
     pub(crate) fn follow(&self, view: &View) -> Result<(), StoreError> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         for (peer, known) in &mut state.peers {
             if let Some(at) = known.all_agreed.take() {
                 for tree in self.replica.trees.shared(*peer).iter() {
@@ -201,21 +202,21 @@ impl Repair {
 
     /// Whether a peer may say what was agreed on about strong keys of a partition.
     pub(crate) fn knows_strong(&self, peer: NodeId, partition: Partition) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         let known = state.peers.get(&peer);
         known.is_some_and(|known| !known.in_doubt && known.forgotten & bit(partition) == 0)
     }
 
     /// Whether a peer has said that it may have lost something.
     pub(crate) fn is_in_doubt(&self, peer: NodeId) -> bool {
-        self.state().peers.get(&peer).is_some_and(|known| known.in_doubt)
+        self.state.lock().peers.get(&peer).is_some_and(|known| known.in_doubt)
     }
 
     /// A peer has said what it holds.
     pub(crate) fn heard(&self, peer: NodeId, theirs: Roots, epoch: Epoch) {
         let ours = self.roots(peer);
         let now = self.clock.now();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let Some(known) = state.peers.get_mut(&peer) else { return };
         known.forgotten = theirs.forgotten;
         known.in_doubt = !theirs.vouched; // whichever view it has: a node that lost memory makes a new one
@@ -247,7 +248,7 @@ impl Repair {
         if self.replica.doubt.covers_any_partition() {
             return;
         }
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let Some(known) = state.peers.get_mut(&peer) else { return };
         if !known.in_doubt {
             known.agreed.extend(trees.into_iter().map(|tree| (tree, at)));
@@ -285,7 +286,7 @@ impl Repair {
             false => (false, false),
         };
         let now = self.clock.now();
-        let state = self.state();
+        let state = self.state.lock();
         let Some(known) = state.peers.get(&peer) else { return Begin::Whenever };
         if known.asked {
             return Begin::Now;
@@ -323,14 +324,14 @@ impl Repair {
 
     /// A comparison has begun.
     fn began(&self, peer: NodeId) {
-        if let Some(known) = self.state().peers.get_mut(&peer) {
+        if let Some(known) = self.state.lock().peers.get_mut(&peer) {
             known.asked = false;
         }
     }
 
     /// A comparison is over.
     fn ended(&self, peer: NodeId, how: Round, now: Instant) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let Some(known) = state.peers.get_mut(&peer) else { return };
         known.pause = match how {
             Round::More => Duration::ZERO,
@@ -342,7 +343,7 @@ impl Repair {
     /// Puts comparisons first in line: of one partition or of all.
     pub(crate) fn run(&self, partition: Option<Partition>) -> RepairStarted {
         let mut partitions = std::collections::BTreeSet::new();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         for (peer, known) in &mut state.peers {
             let shared = self.replica.trees.shared(*peer);
             let wanted: Vec<Partition> = shared
@@ -362,7 +363,7 @@ impl Repair {
     pub(crate) fn report(&self) -> RepairReport {
         let now = self.clock.now();
         let view = self.cluster.view();
-        let state = self.state();
+        let state = self.state.lock();
         let of = |partition: Partition| {
             let book = state.books.get(&partition).copied().unwrap_or_default();
             PartitionRepair {
@@ -394,13 +395,13 @@ impl Repair {
 
     /// Keys mended since the start.
     pub(crate) fn exchanged(&self) -> u64 {
-        self.state().books.values().map(|book| book.keys_repaired).sum()
+        self.state.lock().books.values().map(|book| book.keys_repaired).sum()
     }
 
     /// Milliseconds since the partition that was compared least lately was equal with all its owners; `u64::MAX` = there is
     /// one that was not since the start.
     pub(crate) fn compared_ms_ago(&self) -> u64 {
-        let (now, state) = (self.clock.now(), self.state());
+        let (now, state) = (self.clock.now(), self.state.lock());
         let of = |(peer, known): (&NodeId, &Peer)| ms_ago(self.oldest(known, *peer), now);
         state.peers.iter().map(of).max().unwrap_or(0)
     }
@@ -412,11 +413,7 @@ impl Repair {
     }
 
     fn book(&self, partition: Partition, enter: impl FnOnce(&mut Book)) {
-        enter(self.state().books.entry(partition).or_default());
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no panic holds it")
+        enter(self.state.lock().books.entry(partition).or_default());
     }
 }
 

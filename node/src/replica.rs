@@ -25,7 +25,7 @@ pub(crate) mod trees;
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -40,6 +40,7 @@ use atoll_wire::{
     Replicated, Reply, Role,
 };
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::{
@@ -182,7 +183,7 @@ impl LocalReplica {
     }
 
     pub(crate) fn strays(&self) -> MutexGuard<'_, Strays> {
-        self.strays.lock().expect("no panic holds it")
+        self.strays.lock()
     }
 
     pub(crate) fn count_corrupt(&self) {

@@ -1,11 +1,9 @@
 //! The background tasks of a node. All of them are aborted when the node halts.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use futures_util::FutureExt as _;
+use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
 use crate::threads::Scope;
@@ -33,7 +31,7 @@ impl Tasks {
         scope: Scope,
         work: impl Future<Output = ()> + Send + 'static,
     ) {
-        let mut tasks = self.state();
+        let mut tasks = self.0.lock();
         if tasks.stopped {
             return;
         }
@@ -42,7 +40,7 @@ impl Tasks {
         let all = Arc::downgrade(self);
         let task = tokio::spawn(scope.around(work).map(move |()| {
             if let Some(all) = all.upgrade() {
-                all.state().running.remove(&number);
+                all.0.lock().running.remove(&number);
             }
         }));
         tasks.running.insert(number, task.abort_handle());
@@ -50,14 +48,10 @@ impl Tasks {
 
     /// Aborts all running tasks and ignores any that are spawned later.
     pub(crate) fn abort_all(&self) {
-        let mut tasks = self.state();
+        let mut tasks = self.0.lock();
         tasks.stopped = true;
         for task in std::mem::take(&mut tasks.running).into_values() {
             task.abort();
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no panic holds it")
     }
 }

@@ -4,7 +4,7 @@
 //! longer knows what it speaks of, after a change of its own, and every minute.
 
 use std::{
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -15,6 +15,7 @@ use atoll_wire::{
     bucket::{Alteration, Creation, DEFAULT_BUCKET, Definition, Entry, Registry},
 };
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
 
 use crate::{Client, Options, RequestError, request::nonsense};
@@ -63,11 +64,11 @@ impl Buckets {
     }
 
     fn known(&self) -> (Arc<Registry>, Instant) {
-        self.known.lock().expect("no panic holds it").clone()
+        self.known.lock().clone()
     }
 
     fn learn(&self, registry: &Registry) {
-        let mut known = self.known.lock().expect("no panic holds it");
+        let mut known = self.known.lock();
         let mut joined = Registry::clone(&known.0);
         joined.join(registry);
         self.access.send_if_modified(|access| {

@@ -1,11 +1,6 @@
 //! From a profile to a client: the first seed that answers gives the view, then all members are connected.
 
-use std::{
-    collections::BTreeMap,
-    net::SocketAddr,
-    sync::{Arc, Mutex, RwLock},
-    time::Duration,
-};
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use atoll_ring::{Epoch, NodeId, Update, View};
 use atoll_transport::{DialError, Expect, Identity, Link, Peers, Quic, tls::IDLE_LIMIT};
@@ -13,6 +8,7 @@ use atoll_wire::{
     BucketId, BucketsQuery, Envelope, Lane, Reply, Request, Role, ViewQuery, bucket::Registry,
 };
 use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
 use tokio::{task::JoinSet, time::Instant};
 
 use crate::{
@@ -41,12 +37,12 @@ pub struct Client {
 impl Client {
     /// How far strong keys are, as far as we have heard.
     pub(crate) fn heard(&self) -> Bytes {
-        self.heard.lock().expect("no panic holds it").clone()
+        self.heard.lock().clone()
     }
 
     /// An answer about a strong key has come.
     pub(crate) fn hear(&self, how_far: &Bytes) {
-        let mut heard = self.heard.lock().expect("no panic holds it");
+        let mut heard = self.heard.lock();
         if step_of(how_far) > step_of(&heard) {
             heard.clone_from(how_far);
         }
@@ -126,7 +122,7 @@ impl Client {
 
     /// The view this client works with.
     pub fn view(&self) -> Arc<View> {
-        self.view.read().expect("no panic holds it").clone()
+        self.view.read().clone()
     }
 
     /// Says goodbye to all nodes.
@@ -139,12 +135,12 @@ impl Client {
     /// [`atoll_transport::tls::IDLE_LIMIT`]; so long the others are asked first.
     pub(crate) fn suspect(&self, node: NodeId) {
         let until = Instant::now() + IDLE_LIMIT;
-        self.suspects.lock().expect("no panic holds it").insert(node, until);
+        self.suspects.lock().insert(node, until);
     }
 
     /// Whether a node let us wait in vain lately, or does not serve.
     pub(crate) fn is_suspect(&self, node: NodeId) -> bool {
-        let suspects = self.suspects.lock().expect("no panic holds it");
+        let suspects = self.suspects.lock();
         suspects.get(&node).is_some_and(|until| *until > Instant::now())
     }
 
@@ -163,7 +159,7 @@ impl Client {
 
     /// Works with a view from now on, if it is newer.
     fn take_over(&self, view: Arc<View>) -> bool {
-        let mut held = self.view.write().expect("no panic holds it");
+        let mut held = self.view.write();
         let is_newer = view.epoch() > held.epoch();
         if is_newer {
             *held = view;

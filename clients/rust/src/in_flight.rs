@@ -11,13 +11,10 @@
 //! So is, for as long as it asks for patience, who refuses because it has too much to do. It answers faster than any other, so by
 //! its count it would always have the least to do, and draw ever more to itself.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use atoll_ring::NodeId;
+use parking_lot::Mutex;
 use rand::{Rng, seq::SliceRandom as _};
 use tokio::time::Instant;
 
@@ -50,7 +47,7 @@ pub(crate) struct OneMore {
 impl InFlight {
     /// A request is sent.
     pub(crate) fn send(&self, node: NodeId) -> OneMore {
-        let mut all = self.0.lock().expect("no panic holds it");
+        let mut all = self.0.lock();
         all.entry(node).or_insert_with(|| Held { requests: 0, heard: Instant::now() }).requests +=
             1;
         OneMore { all: self.clone(), node }
@@ -58,15 +55,15 @@ impl InFlight {
 
     /// A node has refused a request because it has too much to do, and shall be spared for so long.
     pub(crate) fn refused(&self, node: NodeId, patience: Duration) {
-        self.1.lock().expect("no panic holds it").insert(node, Instant::now() + patience);
+        self.1.lock().insert(node, Instant::now() + patience);
     }
 
     /// Puts nodes in the order in which they are to be asked: at random, but the silent and the overloaded ones last, and the better of the first
     /// two first.
     pub(crate) fn draw(&self, nodes: &mut [NodeId], dice: &mut impl Rng) {
         nodes.shuffle(dice);
-        let all = self.0.lock().expect("no panic holds it");
-        let mut overloaded = self.1.lock().expect("no panic holds it");
+        let all = self.0.lock();
+        let mut overloaded = self.1.lock();
         if !overloaded.is_empty() {
             overloaded.retain(|_, until| Instant::now() < *until);
         }
@@ -87,7 +84,7 @@ impl InFlight {
 impl OneMore {
     /// It was answered, well or badly.
     pub(crate) fn answered(&self) {
-        let mut all = self.all.0.lock().expect("no panic holds it");
+        let mut all = self.all.0.lock();
         if let Some(held) = all.get_mut(&self.node) {
             held.heard = Instant::now();
         }
@@ -96,7 +93,7 @@ impl OneMore {
 
 impl Drop for OneMore {
     fn drop(&mut self) {
-        let mut all = self.all.0.lock().expect("no panic holds it");
+        let mut all = self.all.0.lock();
         match all.get_mut(&self.node) {
             Some(held) if held.requests > 1 => held.requests -= 1,
             Some(_) | None => drop(all.remove(&self.node)),
@@ -129,7 +126,7 @@ mod tests {
         }
         assert!((21..=26).contains(&held.len()), "{}", held.len());
         drop((held, answering));
-        assert!(in_flight.0.lock().unwrap().is_empty(), "whoever is answered is forgotten");
+        assert!(in_flight.0.lock().is_empty(), "whoever is answered is forgotten");
     }
 
     /// A node dies with ten reads and ten writes of ours. The reads leave it, and although it has by far the least to do now

@@ -5,9 +5,8 @@
 //! given more, so repetitions are paid from a purse into which each request puts a tenth ("retry budget" in Finagle and in
 //! Google's SRE book, chapter 21). All attempts carry the same operation id.
 
-use std::sync::Mutex;
-
 use atoll_wire::Effect;
+use parking_lot::Mutex;
 
 use crate::RequestError;
 
@@ -33,18 +32,18 @@ impl Default for Retries {
 impl Retries {
     /// A request begins and pays its tenth.
     pub(crate) fn begin(&self) {
-        let mut purse = self.0.lock().expect("no panic holds it");
+        let mut purse = self.0.lock();
         *purse = (*purse + 1).min(SAVED_MAX * REQUESTS_PER_RETRY);
     }
 
     /// Whether a repetition could be paid.
     pub(crate) fn any(&self) -> bool {
-        *self.0.lock().expect("no panic holds it") >= REQUESTS_PER_RETRY
+        *self.0.lock() >= REQUESTS_PER_RETRY
     }
 
     /// Pays for a repetition, if there is enough.
     pub(crate) fn take(&self) -> bool {
-        let mut purse = self.0.lock().expect("no panic holds it");
+        let mut purse = self.0.lock();
         let Some(left) = purse.checked_sub(REQUESTS_PER_RETRY) else { return false };
         *purse = left;
         true

@@ -15,11 +15,12 @@ use std::{
     net::SocketAddr,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::Arc,
 };
 
 use atoll_ring::{ClusterId, MemberState, View};
 use atoll_transport::small_file::{self, SETTINGS_BYTES_MAX};
+use parking_lot::Mutex;
 use serde::Deserialize;
 
 use crate::{Profile, profile::ProfileFile};
@@ -59,7 +60,7 @@ impl Seeds {
     pub(crate) async fn follow(&self, view: Arc<View>) {
         let Some(file) = self.file.clone() else { return };
         {
-            let mut file = file.lock().expect("no panic holds it");
+            let mut file = file.lock();
             if fresh(&file.seeds, &view).is_none() {
                 return;
             }
@@ -67,7 +68,7 @@ impl Seeds {
         }
         let cluster = self.cluster;
         let writing = tokio::task::spawn_blocking(move || {
-            let mut file = file.lock().expect("no panic holds it");
+            let mut file = file.lock();
             let Some(view) = file.view.clone() else { return };
             match rewrite(&file.path, cluster, &view) {
                 Ok(seeds) => file.seeds = seeds,

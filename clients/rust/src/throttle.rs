@@ -7,8 +7,9 @@
 //!
 //! Only answers count, never their absence: nodes that are merely slow get everything.
 
-use std::{sync::Mutex, time::Duration};
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use rand::Rng;
 use tokio::time::Instant;
 
@@ -43,7 +44,7 @@ impl Default for Throttle {
 impl Throttle {
     /// Whether a request may be sent. One that may not counts as refused.
     pub(crate) fn may_send(&self, dice: &mut impl Rng) -> bool {
-        let mut fared = self.0.lock().expect("no panic holds it");
+        let mut fared = self.0.lock();
         fared.age();
         let all = fared.taken_on + fared.refused;
         let surplus = all - SENT_PER_TAKEN_ON * fared.taken_on - REFUSED_FREE;
@@ -56,7 +57,7 @@ impl Throttle {
 
     /// A node has answered: it took the request on, whatever came of it, or had too much to do.
     pub(crate) fn answered(&self, taken_on: bool) {
-        let mut fared = self.0.lock().expect("no panic holds it");
+        let mut fared = self.0.lock();
         let count = if taken_on { &mut fared.taken_on } else { &mut fared.refused };
         *count += 1.0;
     }

@@ -5,13 +5,14 @@ use std::{
     hash::{BuildHasher as _, Hasher as _, RandomState},
     ops::{Bound, Range},
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, RwLock,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
     },
     thread::JoinHandle,
 };
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use crate::{
     EngineError, Folder, Result,
@@ -347,18 +348,18 @@ impl Core {
 
     /// All that there is now.
     pub fn version(&self) -> Arc<Version> {
-        self.version.read().expect("no panic holds it").clone()
+        self.version.read().clone()
     }
 
     /// The end of the log, unless the engine has failed.
     pub fn log(&self) -> Result<MutexGuard<'_, Log>> {
-        let log = self.log.lock().expect("no panic holds it");
+        let log = self.log.lock();
         self.is_well().map(|()| log)
     }
 
     /// The number of the last batch.
     pub fn last_batch(&self) -> u64 {
-        self.log.lock().expect("no panic holds it").at.batch
+        self.log.lock().at.batch
     }
 
     pub fn is_well(&self) -> Result<()> {
@@ -421,7 +422,7 @@ impl Core {
         self.synced.fetch_max(log.at.batch, Ordering::AcqRel);
         log.segment.close(log.at.offset);
         let number = log.segment.number + 1;
-        let spare = self.spare.lock().expect("no panic holds it").pop();
+        let spare = self.spare.lock().pop();
         log.segment = create_segment(&*self.folder, number, self.salt, spare)?;
         log.file_bytes = log.segment.bytes()?;
         log.at = Position { segment: number, offset: 0, batch: log.at.batch };
@@ -453,14 +454,14 @@ impl Core {
         self.synced.fetch_max(batch, Ordering::AcqRel);
         let Found { lost, last_batch, is_old } = &self.found;
         if lost.is_some() && batch > *last_batch && !is_old.swap(true, Ordering::AcqRel) {
-            *self.manifest.lock().expect("no panic holds it") = None;
+            *self.manifest.lock() = None;
             self.install(|_| {})?;
         }
         Ok(())
     }
 
     fn change(&self, change: impl FnOnce(&mut Version)) {
-        let mut current = self.version.write().expect("no panic holds it");
+        let mut current = self.version.write();
         let mut next = Version::clone(&current);
         change(&mut next);
         *current = Arc::new(next);
@@ -468,7 +469,7 @@ impl Core {
 
     /// Changes tables, or what is kept of the log: first on the disk, then for reads.
     pub fn install(&self, change: impl Fn(&mut Version)) -> Result<()> {
-        let lost = self.manifest.lock().expect("no panic holds it");
+        let lost = self.manifest.lock();
         let mut next = Version::clone(&self.version());
         change(&mut next);
         let replay_from = next.in_tables;

@@ -15,10 +15,11 @@
 
 use std::{
     ops::Range,
-    sync::{Arc, Mutex, OnceLock},
+    sync::{Arc, OnceLock},
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -85,7 +86,7 @@ impl Segment {
     }
 
     pub fn sync(&self) -> Result<()> {
-        let mut failed = self.failed.lock().expect("no panic holds it");
+        let mut failed = self.failed.lock();
         if failed.is_none() {
             *failed = self.file.sync().map_err(cannot("sync the log")).err();
         }

@@ -7,9 +7,11 @@
 use std::{
     collections::BTreeMap,
     ops::Bound,
-    sync::{Arc, Condvar, Mutex, atomic::Ordering},
+    sync::{Arc, atomic::Ordering},
     thread::{self, JoinHandle},
 };
+
+use parking_lot::{Condvar, Mutex};
 
 use crate::{
     Change, EngineError, Result,
@@ -39,7 +41,7 @@ struct State {
 
 impl Duties {
     fn change(&self, change: impl FnOnce(&mut State)) {
-        let mut state = self.state.lock().expect("no panic holds it");
+        let mut state = self.state.lock();
         change(&mut state);
         state.changes += 1;
         self.changed.notify_all();
@@ -59,11 +61,11 @@ impl Duties {
     }
 
     fn is_stopping(&self) -> bool {
-        self.state.lock().expect("no panic holds it").is_stopping
+        self.state.lock().is_stopping
     }
 
     fn takes_reclaim(&self) -> bool {
-        std::mem::take(&mut self.state.lock().expect("no panic holds it").reclaims)
+        std::mem::take(&mut self.state.lock().reclaims)
     }
 
     /// A writer waits until at most so many memtables wait to be written out.
@@ -75,10 +77,10 @@ impl Duties {
             }
             return Ok(());
         }
-        let mut state = self.state.lock().expect("no panic holds it");
+        let mut state = self.state.lock();
         while is_full() && !state.is_stopping {
             core.is_well()?;
-            state = self.changed.wait(state).expect("no panic holds it");
+            self.changed.wait(&mut state);
         }
         Ok(())
     }
@@ -86,9 +88,9 @@ impl Duties {
     /// Does something as often as it is due, until the engine is closed or has failed.
     fn follow(&self, core: &Core, step: impl Fn(&Core) -> Result<bool>) {
         loop {
-            let seen = self.state.lock().expect("no panic holds it").changes;
+            let seen = self.state.lock().changes;
             loop {
-                if self.state.lock().expect("no panic holds it").is_stopping {
+                if self.state.lock().is_stopping {
                     return;
                 }
                 match core.is_well().and_then(|()| step(core)) {
@@ -100,9 +102,9 @@ impl Duties {
                     }
                 }
             }
-            let state = self.state.lock().expect("no panic holds it");
+            let mut state = self.state.lock();
             let unchanged = |state: &mut State| state.changes == seen && !state.is_stopping;
-            drop(self.changed.wait_while(state, unchanged).expect("no panic holds it"));
+            self.changed.wait_while(&mut state, unchanged);
         }
     }
 }
@@ -233,7 +235,7 @@ fn collect(core: &Core, below: u32, is_waste: fn(u64, u64, u64) -> bool) -> Resu
     for (segment, bytes) in version.tables.iter().flat_map(|table| &table.needs) {
         *needed.entry(*segment).or_default() += bytes;
     }
-    let moved: Vec<u32> = core.moved.lock().expect("no panic holds it").keys().copied().collect();
+    let moved: Vec<u32> = core.moved.lock().keys().copied().collect();
     let full = version.segments.range(..version.in_tables.segment.min(below));
     let full = full.filter(|(number, _)| !moved.contains(number)).map(|(number, segment)| {
         (needed.get(number).copied().unwrap_or(0), segment, segment.end().expect("it is full"))
@@ -247,7 +249,7 @@ fn collect(core: &Core, below: u32, is_waste: fn(u64, u64, u64) -> bool) -> Resu
         relocate(core, segment, end)?;
     }
     let last = if needed > 0 { core.last_batch() } else { 0 };
-    core.moved.lock().expect("no panic holds it").insert(segment.number, last);
+    core.moved.lock().insert(segment.number, last);
     Ok(true)
 }
 
@@ -255,7 +257,7 @@ fn collect(core: &Core, below: u32, is_waste: fn(u64, u64, u64) -> bool) -> Resu
 /// tables say must still be there.
 fn let_go(core: &Core) -> Result<bool> {
     let version = core.version();
-    let mut moved = core.moved.lock().expect("no panic holds it");
+    let mut moved = core.moved.lock();
     let is_over = |(_, last): &(&u32, &u64)| **last <= version.in_tables.batch;
     let Some(number) = moved.iter().find(is_over).map(|(number, _)| *number) else {
         return Ok(false);
@@ -268,7 +270,7 @@ fn let_go(core: &Core) -> Result<bool> {
         Arc::make_mut(&mut version.segments).remove(&number);
     })?;
     let (name, end) = (Segment::name(number), segment.end().expect("it is full"));
-    let mut spare = core.spare.lock().expect("no panic holds it");
+    let mut spare = core.spare.lock();
     let is_usual = end <= 2 * core.settings.segment_bytes;
     // nobody reads it any more
     if spare.len() < SPARE_MAX && is_usual && Arc::into_inner(segment).is_some() {
@@ -385,7 +387,7 @@ fn is_newest_waste(core: &Core) -> Result<bool> {
 }
 
 fn remove_spare(core: &Core) {
-    for name in std::mem::take(&mut *core.spare.lock().expect("no panic holds it")) {
+    for name in std::mem::take(&mut *core.spare.lock()) {
         drop(core.folder.remove(&name)); // else it goes when the engine is opened
     }
 }

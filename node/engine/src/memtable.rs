@@ -4,10 +4,12 @@ use std::{
     collections::BTreeMap,
     ops::Bound,
     sync::{
-        Arc, OnceLock, RwLock,
+        Arc, OnceLock,
         atomic::{AtomicUsize, Ordering},
     },
 };
+
+use parking_lot::RwLock;
 
 use crate::{
     key::{Key, Slot},
@@ -38,49 +40,49 @@ impl Memtable {
 
     /// Values will lie in this segment, too.
     pub fn begin(&self, segment: Arc<Segment>) {
-        self.segments.write().expect("no panic holds it").push(segment);
+        self.segments.write().push(segment);
     }
 
     pub fn segment(&self, number: u32) -> Option<Arc<Segment>> {
-        let segments = self.segments.read().expect("no panic holds it");
+        let segments = self.segments.read();
         segments.iter().find(|segment| segment.number == number).cloned()
     }
 
     /// In how many segments its values lie.
     pub fn segments(&self) -> usize {
-        self.segments.read().expect("no panic holds it").len()
+        self.segments.read().len()
     }
 
     /// Puts a row in, or in the place of an older one.
     pub fn put(&self, key: Key, slot: Slot) {
         debug_assert!(self.end.get().is_none(), "it is closed");
         let bytes = ROW_BYTES + key.name().len();
-        if self.rows.write().expect("no panic holds it").insert(key, slot).is_none() {
+        if self.rows.write().insert(key, slot).is_none() {
             self.bytes.fetch_add(bytes, Ordering::Relaxed);
         }
     }
 
     pub fn get(&self, key: &Key) -> Option<Slot> {
-        self.rows.read().expect("no panic holds it").get(key).cloned()
+        self.rows.read().get(key).cloned()
     }
 
     /// Rows in order, a page of them.
     pub fn page(&self, from: Bound<&Key>, rows_max: usize) -> Vec<(Key, Slot)> {
-        let rows = self.rows.read().expect("no panic holds it");
+        let rows = self.rows.read();
         let page = rows.range((from, Bound::Unbounded)).take(rows_max);
         page.map(|(key, slot)| (key.clone(), slot.clone())).collect()
     }
 
     /// How many rows lie between two keys.
     pub fn count(&self, from: &Key, to: Option<&Key>) -> u64 {
-        let rows = self.rows.read().expect("no panic holds it");
+        let rows = self.rows.read();
         let to = to.map_or(Bound::Unbounded, Bound::Excluded);
         rows.range((Bound::Included(from), to)).count() as u64
     }
 
     /// Rows in all.
     pub fn len(&self) -> usize {
-        self.rows.read().expect("no panic holds it").len()
+        self.rows.read().len()
     }
 
     /// About how much memory it takes.

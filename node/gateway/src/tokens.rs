@@ -20,13 +20,14 @@ use std::{
     fs::{self, File},
     os::unix::fs::{MetadataExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
 
 use atoll_pki::files::{self, FileError};
 use atoll_wire::{BucketPattern, Right};
 use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 /// How often the file is looked at.
@@ -309,7 +310,7 @@ impl Tokens {
 
     /// What a token stands for now; none if nothing.
     pub fn find(&self, token: &str) -> Option<Arc<Grant>> {
-        let mut known = self.known.lock().expect("no panic holds it");
+        let mut known = self.known.lock();
         if known.looked.elapsed() >= LOOK_EVERY {
             known.look(&self.file);
         }
@@ -324,7 +325,7 @@ impl Tokens {
             tracing::warn!(%error, "nobody is let in until the tokens can be written");
             None
         });
-        self.known.lock().expect("no panic holds it").look(&self.file);
+        self.known.lock().look(&self.file);
         token
     }
 }
@@ -411,7 +412,7 @@ mod tests {
 
     /// As if the time between two looks were over.
     fn look_now(tokens: &Tokens) {
-        tokens.known.lock().expect("no panic holds it").look(&tokens.file);
+        tokens.known.lock().look(&tokens.file);
     }
 
     /// From its creation to its revocation, with what it may do in between; the token itself lies nowhere.

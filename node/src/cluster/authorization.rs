@@ -13,11 +13,12 @@
 //! **Who is believed about the view.** Members, because a stranger could make one up. A node that was away while all members were
 //! replaced knows strangers only: after [`STRANDED_AFTER`] without a member within reach it asks them.
 
-use std::{sync::Mutex, time::Duration};
+use std::time::Duration;
 
 use atoll_ring::{Epoch, Invitation, NodeId, View};
 use atoll_transport::Caller;
 use atoll_wire::{Envelope, ErrorCode, Failure, Request, Role};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::cluster::Cluster;
@@ -102,7 +103,7 @@ pub(crate) struct Stranded {
 impl Stranded {
     /// A stranger has spoken, and this is how many members are within reach.
     fn hears_stranger(&self, now: Instant, members_up: usize) -> bool {
-        let mut since = self.since.lock().expect("no panic holds it");
+        let mut since = self.since.lock();
         if members_up > 0 {
             *since = None;
             return false;

@@ -7,10 +7,7 @@
 //! Nobody above notices. Each request has an envelope with a deadline, an answer and an error of its own, and what the other side
 //! leaves unanswered is asked again alone. On the other side is [`crate::replica::batch`].
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use atoll_ring::{Epoch, NodeId};
 use atoll_transport::{Boxed, CallError};
@@ -20,6 +17,7 @@ use atoll_wire::{
     limits::{BATCH_BYTES_MAX, BATCH_MAX},
 };
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::{cluster::Cluster, short_paths, threads::Scope};
@@ -40,7 +38,7 @@ impl Default for Batches {
 impl Batches {
     /// Nobody sends any more: whoever waits hears it.
     pub(crate) fn end(&self) {
-        self.0.lock().expect("no panic holds it").take();
+        self.0.lock().take();
     }
 }
 
@@ -84,7 +82,7 @@ impl Cluster {
             return self.transport.call(to, Lane::Request, envelope, request);
         };
         let (answer, answered) = oneshot::channel();
-        let is_first = match &mut *self.batches.0.lock().expect("no panic holds it") {
+        let is_first = match &mut *self.batches.0.lock() {
             Some(waiting) => {
                 let waiting = waiting.entry((to, sort)).or_default();
                 waiting.push(Asked { envelope, request, answer });
@@ -104,7 +102,7 @@ impl Cluster {
     async fn send_waiting(self: Arc<Self>, to: NodeId, sort: Sort) {
         tokio::task::yield_now().await; // all that is ready has its turn
         let mut waiting = {
-            let mut all = self.batches.0.lock().expect("no panic holds it");
+            let mut all = self.batches.0.lock();
             let waiting = all.as_mut().and_then(|all| all.get_mut(&(to, sort)));
             waiting.map(std::mem::take).unwrap_or_default()
         };

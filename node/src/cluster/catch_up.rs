@@ -1,10 +1,11 @@
 //! Views travel by themselves: every message carries its sender's epoch, and whoever is behind asks the sender for what it
 //! misses. One question at a time, however many messages say the same.
 
-use std::{sync::Mutex, time::Duration};
+use std::time::Duration;
 
 use atoll_ring::{Entry, Epoch, NodeId, Update, View};
 use atoll_wire::{Lane, Reply, Request, ViewQuery};
+use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
 use crate::{
@@ -27,7 +28,7 @@ pub(crate) struct CatchUp {
 impl CatchUp {
     /// A peer speaks of this epoch, and it is newer than ours.
     pub(crate) fn behind(&self, peer: NodeId, epoch: Epoch) {
-        let mut ahead = self.ahead.lock().expect("no panic holds it");
+        let mut ahead = self.ahead.lock();
         if ahead.is_none_or(|(known, _)| known <= epoch) {
             *ahead = Some((epoch, peer)); // the one who spoke last is the most likely to answer
             self.heard.notify_one();
@@ -39,7 +40,7 @@ impl CatchUp {
 /// the log entries that led to it.
 pub(crate) async fn next_view(cluster: &Cluster) -> (View, Vec<Entry>) {
     loop {
-        let ahead = cluster.catch_up.ahead.lock().expect("no panic holds it").take();
+        let ahead = cluster.catch_up.ahead.lock().take();
         let Some((epoch, peer)) = ahead.filter(|(epoch, _)| *epoch > cluster.view().epoch()) else {
             cluster.catch_up.heard.notified().await;
             continue;

@@ -4,11 +4,12 @@
 //! until the first sign. What this says is a guess about the future and decides only whom to ask first and what to
 //! refuse early; whether a quorum was met is counted from answers alone.
 
-use std::{collections::BTreeMap, sync::Mutex, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use atoll_ring::{Epoch, NodeId};
 use atoll_transport::CallError;
 use atoll_wire::{ErrorCode, Health, PeerStatus, Reply};
+use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
 /// What is known of the peers.
@@ -58,7 +59,7 @@ impl FailureDetector {
 
     /// These are the others from now on.
     pub(crate) fn follow(&self, others: &[NodeId]) {
-        let mut peers = self.peers.lock().expect("no panic holds it");
+        let mut peers = self.peers.lock();
         peers.retain(|node, _| others.contains(node));
         for other in others {
             peers.entry(*other).or_insert_with(Peer::unknown);
@@ -74,19 +75,19 @@ impl FailureDetector {
 
     /// Whether it is known to be unreachable.
     pub(crate) fn is_down(&self, node: NodeId) -> bool {
-        let peers = self.peers.lock().expect("no panic holds it");
+        let peers = self.peers.lock();
         peers.get(&node).is_some_and(|peer| matches!(peer.state, State::Down(_)))
     }
 
     /// Whether it has answered lately.
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
-        let peers = self.peers.lock().expect("no panic holds it");
+        let peers = self.peers.lock();
         peers.get(&node).is_some_and(|peer| peer.state == State::Up)
     }
 
     /// It owes an answer for longer than anybody should wait.
     pub(crate) fn silent(&self, node: NodeId) {
-        let mut peers = self.peers.lock().expect("no panic holds it");
+        let mut peers = self.peers.lock();
         if let Some(peer) = peers.get_mut(&node) {
             peer.silent = true;
         }
@@ -94,7 +95,7 @@ impl FailureDetector {
 
     /// It has stored what it was sent.
     pub(crate) fn stored(&self, node: NodeId, now: Instant) {
-        let mut peers = self.peers.lock().expect("no panic holds it");
+        let mut peers = self.peers.lock();
         if let Some(peer) = peers.get_mut(&node) {
             peer.stored = Some(now);
         }
@@ -102,13 +103,13 @@ impl FailureDetector {
 
     /// Whether it has stored anything since then. If so, what it still owes it most likely has not come to yet.
     pub(crate) fn has_stored_since(&self, node: NodeId, since: Instant) -> bool {
-        let peers = self.peers.lock().expect("no panic holds it");
+        let peers = self.peers.lock();
         peers.get(&node).and_then(|peer| peer.stored).is_some_and(|stored| stored > since)
     }
 
     /// The order in which to ask: up before unknown or silent before down, then the nearest first.
     pub(crate) fn rank(&self, node: NodeId) -> (u8, u32) {
-        let peers = self.peers.lock().expect("no panic holds it");
+        let peers = self.peers.lock();
         peers.get(&node).map_or((0, 0), |peer| {
             let state = match peer.state {
                 State::Up if !peer.silent => 0,
@@ -121,7 +122,7 @@ impl FailureDetector {
 
     /// How it is, and how long a ping takes.
     pub(crate) fn health(&self, node: NodeId) -> (Health, u32) {
-        let peers = self.peers.lock().expect("no panic holds it");
+        let peers = self.peers.lock();
         let Some(peer) = peers.get(&node) else { return (Health::Unknown, 0) };
         let health = match &peer.state {
             State::Down(why) => Health::Down(why.clone()),
@@ -134,7 +135,7 @@ impl FailureDetector {
 
     /// It answered.
     pub(crate) fn heard(&self, node: NodeId, round_trip: Option<Duration>) {
-        let mut peers = self.peers.lock().expect("no panic holds it");
+        let mut peers = self.peers.lock();
         let Some(peer) = peers.get_mut(&node) else { return };
         peer.silent = false;
         if let Some(round_trip) = round_trip {
@@ -155,7 +156,7 @@ impl FailureDetector {
 
     /// It did not answer.
     pub(crate) fn failed(&self, node: NodeId, why: &str) {
-        let mut peers = self.peers.lock().expect("no panic holds it");
+        let mut peers = self.peers.lock();
         let Some(peer) = peers.get_mut(&node) else { return };
         if !matches!(peer.state, State::Down(_)) {
             tracing::info!(peer = %node, why, "down");
@@ -174,7 +175,7 @@ impl FailureDetector {
     }
 
     pub(crate) fn status(&self, hints: impl Fn(NodeId) -> u64) -> Vec<PeerStatus> {
-        let peers = self.peers.lock().expect("no panic holds it");
+        let peers = self.peers.lock();
         peers
             .iter()
             .map(|(node, peer)| PeerStatus {

@@ -9,11 +9,12 @@
 //! from the middle of all, its own counted, it takes no `lww` writes and says so in its status. Of two nodes nobody can say
 //! which is off; both go on.
 
-use std::{collections::BTreeMap, sync::Mutex, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use atoll_antientropy::Hybrid;
 use atoll_ring::NodeId;
 use atoll_wire::{ErrorCode, Failure};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::clock::Clock;
@@ -46,7 +47,7 @@ impl HybridClock {
 
     /// The next stamp, behind every one that was given here.
     pub(crate) fn stamp(&self, wall_ms: u64) -> Hybrid {
-        let mut seen = self.seen.lock().expect("no panic holds it");
+        let mut seen = self.seen.lock();
         seen.last = Hybrid::next_after(seen.last, wall_ms);
         seen.last
     }
@@ -64,13 +65,13 @@ impl HybridClock {
         let most = difference(wall_ms, their_wall_ms);
         let least = most.saturating_sub(i64::try_from(round_trip.as_millis()).unwrap_or(i64::MAX));
         let ahead_ms = 0.clamp(least, most);
-        let mut seen = self.seen.lock().expect("no panic holds it");
+        let mut seen = self.seen.lock();
         seen.compared.insert(peer, Compared { ahead_ms, at, wall_ms });
     }
 
     /// These are the others from now on.
     pub(crate) fn follow(&self, others: &[NodeId]) {
-        let mut seen = self.seen.lock().expect("no panic holds it");
+        let mut seen = self.seen.lock();
         seen.compared.retain(|peer, _| others.contains(peer));
     }
 
@@ -97,7 +98,7 @@ impl HybridClock {
     /// By how much our wall clock is ahead of each one that was heard, and of itself, in ascending order.
     fn ahead_of_each_ms(&self, clock: &dyn Clock) -> Vec<i64> {
         let (now, wall_ms) = (clock.now(), clock.wall_ms());
-        let seen = self.seen.lock().expect("no panic holds it");
+        let seen = self.seen.lock();
         let mut ahead = vec![0];
         for compared in seen.compared.values() {
             let passed = now.saturating_duration_since(compared.at).as_millis();

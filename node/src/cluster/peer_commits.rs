@@ -11,12 +11,13 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard},
+    sync::Arc,
 };
 
 use atoll_ring::{NodeId, View};
 use atoll_wire::{Commit, Recall, Recalled};
 use bytes::{BufMut as _, Bytes, BytesMut};
+use parking_lot::Mutex;
 
 use crate::storage::{Space, StoreError, Write, commit::Disk, meta, rows};
 
@@ -57,7 +58,7 @@ impl PeerCommits {
 
     /// These are the members from now on; who is gone is forgotten.
     pub(crate) fn follow(&self, view: &View) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.members.retain(|node, _| view.member(*node).is_some());
         for member in view.members() {
             state.members.entry(member.id).or_default();
@@ -66,12 +67,12 @@ impl PeerCommits {
 
     /// A node has told of its last fsynced commit. Remembered on disk with the next commit of ours.
     pub(crate) fn heard(&self, node: NodeId, commit: Commit) {
-        self.learn(&mut self.state(), node, commit);
+        self.learn(&mut self.state.lock(), node, commit);
     }
 
     /// A node that serves has told of its last fsynced commit.
     pub(crate) fn heard_serving(&self, node: NodeId, commit: Commit) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.seen_serving.insert(node);
         self.learn(&mut state, node, commit);
     }
@@ -92,7 +93,7 @@ impl PeerCommits {
     /// The word of this node counts if it has memory of its own: `whole` says that nothing here can be from an older copy.
     pub(crate) fn recall(&self, asked: &Recall, whole: bool) -> Recalled {
         let node = NodeId(asked.node);
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let commit = state.members.get(&node).copied().unwrap_or_default();
         if !knows_more(commit, asked.found) {
             self.learn(&mut state, node, asked.commit);
@@ -103,17 +104,17 @@ impl PeerCommits {
 
     /// A node has said what it remembers of us, and it is nothing that we have not.
     pub(crate) fn has_said(&self, node: NodeId) {
-        self.state().have_said.insert(node);
+        self.state.lock().have_said.insert(node);
     }
 
     /// Whether a node must still be asked what it remembers of us.
     pub(crate) fn must_ask(&self, node: NodeId) -> bool {
-        node != self.me && !self.state().have_said.contains(&node)
+        node != self.me && !self.state.lock().have_said.contains(&node)
     }
 
     /// The members that must still be asked.
     pub(crate) fn unasked(&self) -> Vec<NodeId> {
-        let state = self.state();
+        let state = self.state.lock();
         let unasked = |node: &&NodeId| **node != self.me && !state.have_said.contains(node);
         state.members.keys().filter(unasked).copied().collect()
     }
@@ -122,10 +123,6 @@ impl PeerCommits {
     /// on the disk when we started: a later number would wipe out that we had lost something.
     pub(crate) fn to_tell(&self, node: NodeId) -> Commit {
         if self.must_ask(node) { self.disk.found() } else { self.disk.commit() }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no panic holds it")
     }
 }
 

@@ -10,14 +10,12 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Mutex,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
 };
 
 use atoll_ring::{Epoch, MemberState, NodeId, View};
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use crate::storage::{Space, StoreError, Write, commit::Disk, meta, rows};
 
@@ -61,7 +59,7 @@ impl ViewConfirmation {
     /// A peer has spoken of this epoch.
     pub(crate) fn heard(&self, peer: NodeId, epoch: Epoch) {
         if !self.is_confirmed() {
-            let mut heard = self.heard.lock().expect("no panic holds it");
+            let mut heard = self.heard.lock();
             let newest = heard.entry(peer).or_insert(epoch);
             *newest = epoch.max(*newest);
         }
@@ -70,9 +68,7 @@ impl ViewConfirmation {
     /// Looks whether enough have been heard by now, and this view of ours is as new as theirs. What to write then, sooner or
     /// later.
     pub(crate) fn confirm(&self, me: NodeId, view: &View) -> Option<Write> {
-        if self.is_confirmed()
-            || !is_enough(me, view, &self.heard.lock().expect("no panic holds it"))
-        {
+        if self.is_confirmed() || !is_enough(me, view, &self.heard.lock()) {
             return None;
         }
         self.is_confirmed.store(true, Ordering::Relaxed);

@@ -70,7 +70,7 @@ async fn take_step(
         return Err(Failure::refused(ErrorCode::StaleView, RING_CHANGES));
     }
     if asked.round != 0 {
-        collection.state().obstacle = asked.obstacle;
+        collection.state.lock().obstacle = asked.obstacle;
     }
     let id = RoundId {
         number: asked.round,
@@ -99,7 +99,7 @@ fn held(replica: &LocalReplica, first: Partition, last: Partition) -> ShardFloor
 }
 
 fn wanted(collection: &Collection, first: Partition, last: Partition) -> ShardFloors {
-    let state = collection.state();
+    let state = collection.state.lock();
     let wanted = state.wanted.range(shards_of(first, last));
     wanted.map(|(shard, (floor, _))| (*shard, floor.clone())).collect()
 }
@@ -122,7 +122,7 @@ async fn fence(
     }
     let said = Collected { obstacle, ..listing(&without_floors(floors.keys().copied())) };
     {
-        let round = &mut collection.state().round;
+        let round = &mut collection.state.lock().round;
         if round.as_ref().is_none_or(|round| round.id.number != id.number) {
             *round = Some(Participation { id, floors, comparison: Comparison::NotBegun });
         }
@@ -140,7 +140,7 @@ fn obstacle_in(collection: &Collection, shard: Shard) -> Result<Option<&'static 
         Some("has lost data of")
     } else if has_damaged_key(&collection.replica, shard) {
         Some("has a damaged record in")
-    } else if collection.state().raised.contains(&partition) {
+    } else if collection.state.lock().raised.contains(&partition) {
         // no danger, but the comparison would fetch each tombstone that others have removed already
         Some("is still removing the tombstones of")
     } else if mutation::is_on(Mutation::IgnoreHints) {
@@ -227,7 +227,7 @@ fn in_round<T>(
     id: RoundId,
     work: impl FnOnce(&mut Participation) -> T,
 ) -> Result<T, Failure> {
-    let mut state = collection.state();
+    let mut state = collection.state.lock();
     state.round.as_mut().filter(|round| round.id == id).map(work).ok_or_else(|| {
         Failure::refused(ErrorCode::StaleView, "it has restarted or found damage during the round")
     })

@@ -145,7 +145,7 @@ impl Sweep<'_> {
                 break;
             }
         }
-        let (now, mut state) = (collection.clock.now(), collection.state());
+        let (now, mut state) = (collection.clock.now(), collection.state.lock());
         for (shard, floor) in wanted {
             state.wanted.entry(shard).or_insert((Floor::NONE, now)).0.join(&floor);
         }
@@ -176,7 +176,7 @@ impl Sweep<'_> {
                 return drop(replica::remove(&collection.replica, &row));
             }
             match write::expire(&collection.coordinator, bucket, key).await {
-                true => collection.state().expired += 1,
+                true => collection.state.lock().expired += 1,
                 false => collection.replica.trees.note_expiry(&row, end),
             }
         };
@@ -232,7 +232,7 @@ fn collect(
 /// Whether a partition has tombstones that do not wait for a round. While rounds are held up, they are not read again and again.
 fn has_tombstones_to_look_at(collection: &Collection, partition: Partition) -> bool {
     let shards = collection.replica.trees.with_tombstones_to_collect(partition);
-    let mut state = collection.state();
+    let mut state = collection.state.lock();
     let range = shards_of(partition, partition);
     let is_over = |(shard, (floor, _)): &(&Shard, &(Floor, _))| {
         shards == 0

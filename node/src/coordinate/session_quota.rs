@@ -6,10 +6,11 @@
 //!
 //! What was given is remembered in memory: a node that starts anew begins anew.
 
-use std::{collections::BTreeMap, sync::Mutex};
+use std::collections::BTreeMap;
 
 use atoll_antientropy::SESSIONS_MAX;
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 /// So many of a counter's last sessions may a user begin at one node. A counter has three owners mostly, and each may give as
 /// many: together less than a third of what is shared out.
@@ -25,7 +26,7 @@ pub(crate) struct SessionQuotas(Mutex<BTreeMap<(u128, Bytes), usize>>);
 impl SessionQuotas {
     /// Whether a user may begin that many more in this row. Then they count as begun.
     pub(crate) fn take(&self, user: u128, row: &Bytes, sessions: usize) -> bool {
-        let mut given = self.0.lock().expect("no panic holds it");
+        let mut given = self.0.lock();
         let key = (user, row.clone());
         let after = given.get(&key).copied().unwrap_or(0) + sessions;
         if after > SESSIONS_PER_USER {
@@ -60,6 +61,6 @@ mod tests {
         for user in 0..2 * REMEMBERED_MAX as u128 {
             assert!(quotas.take(user, &Bytes::from("visits"), 1));
         }
-        assert!(quotas.0.lock().expect("ours").len() <= REMEMBERED_MAX);
+        assert!(quotas.0.lock().len() <= REMEMBERED_MAX);
     }
 }

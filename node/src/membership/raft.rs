@@ -22,7 +22,7 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex, OnceLock, Weak},
+    sync::{Arc, OnceLock, Weak},
     time::Duration,
 };
 
@@ -30,6 +30,7 @@ use atoll_ring::{Command, Epoch, NodeId, Rejected, View};
 use atoll_transport::Boxed;
 use bytes::Bytes;
 use openraft::{Config, EmptyNode, Raft, ServerState, SnapshotPolicy};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{sync::Semaphore, time::Instant};
 
@@ -240,17 +241,13 @@ impl MembershipLog for RaftLog {
     fn close(&self) -> Boxed<()> {
         let shared = self.0.clone();
         Box::pin(async move {
-            shared.state().closed = true;
+            shared.state.lock().closed = true;
             shared.end().await;
         })
     }
 }
 
 impl Shared {
-    fn state(&self) -> std::sync::MutexGuard<'_, State> {
-        self.state.lock().expect("no panic holds it")
-    }
-
     fn membership(&self) -> Option<Arc<Membership>> {
         self.membership.get().and_then(Weak::upgrade)
     }
@@ -262,7 +259,7 @@ impl Shared {
     }
 
     fn running(&self) -> Option<Running> {
-        self.state().running.clone()
+        self.state.lock().running.clone()
     }
 
     /// The story of a proposal.
@@ -367,7 +364,7 @@ impl Shared {
         let question = network::question(rest)?;
         let running = self.begin(&membership).await?;
         question.check(from, running.term())?;
-        self.state().heard = Some(membership.clock.now());
+        self.state.lock().heard = Some(membership.clock.now());
         let answer = match question {
             Question::Append(rpc) => {
                 let answer = running.raft.append_entries(rpc).await.map_err(|e| e.to_string())?;
@@ -432,7 +429,7 @@ impl Shared {
     /// This node's part in the group; begins it if it has not begun.
     async fn begin(&self, membership: &Arc<Membership>) -> Result<Running, String> {
         let _turn = self.turning.acquire().await.expect("it is never closed");
-        if self.state().closed {
+        if self.state.lock().closed {
             return Err("the node is stopping".into());
         }
         if let Some(running) = self.running() {
@@ -477,14 +474,14 @@ impl Shared {
             }
         }
         tracing::info!(membership = %me.node(), number = me.number(), "votes on the membership log");
-        self.state().running = Some(running.clone());
+        self.state.lock().running = Some(running.clone());
         Ok(running)
     }
 
     /// Leaves the group, or stops.
     async fn end(&self) {
         let _turn = self.turning.acquire().await.expect("it is never closed");
-        let running = self.state().running.take();
+        let running = self.state.lock().running.take();
         if let Some(running) = running
             && let Err(error) = running.raft.shutdown().await
         {
@@ -610,7 +607,7 @@ async fn look_after(membership: Arc<Membership>, shared: Arc<Shared>) {
                 shared.end().await
             } // it has lost memory, and may have lost a vote
             Some(running) => {
-                let heard = shared.state().heard;
+                let heard = shared.state.lock().heard;
                 let now = membership.clock.now();
                 let silent = heard.is_none_or(|heard| now - heard > LEFT_AFTER);
                 let leads = running.raft.metrics().borrow().state == ServerState::Leader;

@@ -7,13 +7,14 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
 use atoll_ring::{Command, Entry, Epoch, NodeId, View};
 use atoll_transport::{Boxed, rng::SeededRng};
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::{LogStanding, Membership, MembershipLog, NotProposed};
 
@@ -58,48 +59,44 @@ impl SeededLog {
 
     /// What has been agreed on so far.
     pub fn head(&self) -> View {
-        View::clone(&self.state().head)
+        View::clone(&self.state.lock().head)
     }
 
     /// The same, not copied: for whoever asks often.
     pub fn shared_head(&self) -> Arc<View> {
-        self.state().head.clone()
+        self.state.lock().head.clone()
     }
 
     /// How it came to that.
     pub fn entries(&self) -> Vec<Entry> {
-        self.state().entries.clone()
+        self.state.lock().entries.clone()
     }
 
     /// What came after that epoch.
     pub fn entries_since(&self, epoch: Epoch) -> Vec<Entry> {
-        let state = self.state();
+        let state = self.state.lock();
         let from = state.entries.partition_point(|entry| entry.epoch <= epoch);
         state.entries[from..].to_vec()
     }
 
     /// This node leads from now on, or nobody does.
     pub fn lead(&self, leader: Option<NodeId>) {
-        self.state().leader = leader;
+        self.state.lock().leader = leader;
     }
 
     /// Who leads.
     pub fn leader(&self) -> Option<NodeId> {
-        self.state().leader
+        self.state.lock().leader
     }
 
     /// The majority of the voters is there, or gone.
     pub fn set_majority(&self, is_there: bool) {
-        self.state().has_majority = is_there;
+        self.state.lock().has_majority = is_there;
     }
 
     /// Of 1000 agreements so many are never heard of by who proposed them.
     pub fn lose_answers(&self, of_1000: u64) {
-        self.state().answers_lost = of_1000;
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no panic holds it")
+        self.state.lock().answers_lost = of_1000;
     }
 }
 
@@ -110,7 +107,7 @@ struct Port {
 
 impl MembershipLog for Port {
     fn attach(&self, membership: &Arc<Membership>) {
-        let mut state = self.log.state();
+        let mut state = self.log.state.lock();
         state.nodes.insert(self.me, Arc::downgrade(membership));
     }
 
@@ -118,7 +115,7 @@ impl MembershipLog for Port {
         let (log, me) = (self.log.clone(), self.me);
         Box::pin(async move {
             let wait = {
-                let mut state = log.state();
+                let mut state = log.state.lock();
                 if !state.has_majority {
                     return Err(frozen(&state.head));
                 }
@@ -132,7 +129,7 @@ impl MembershipLog for Port {
             tokio::time::sleep(wait).await;
             // whoever leads has all that was agreed on, also what a leader before it did not live to tell
             let (head, membership) = {
-                let state = log.state();
+                let state = log.state.lock();
                 (state.head.clone(), state.nodes.get(&me).and_then(Weak::upgrade))
             };
             let unknown = |why: &str| NotProposed::Unknown(why.to_owned());
@@ -141,7 +138,7 @@ impl MembershipLog for Port {
             let adopted = membership.adopt(View::clone(&head), &passed, Vec::new()).await;
             adopted.map_err(|error| unknown(&error.to_string()))?;
             let (entry, view, is_heard) = {
-                let mut state = log.state();
+                let mut state = log.state.lock();
                 if !state.has_majority {
                     return Err(frozen(&state.head));
                 }
@@ -167,7 +164,7 @@ impl MembershipLog for Port {
     }
 
     fn standing(&self) -> LogStanding {
-        let state = self.log.state();
+        let state = self.log.state.lock();
         let frozen = match state.has_majority {
             true => String::new(),
             false => frozen(&state.head).to_string(),

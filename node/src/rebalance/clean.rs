@@ -295,7 +295,7 @@ fn forget(
 /// The owner that is asked: who took our seat if that is known, else the next best.
 fn whom(rebalance: &Rebalance, partition: Partition, copies: u8) -> Option<NodeId> {
     let view = rebalance.cluster.view();
-    let successor = rebalance.state().successors.get(&partition).copied();
+    let successor = rebalance.state.lock().successors.get(&partition).copied();
     let owners = view.owners(partition).first(copies).all();
     let mut up: Vec<NodeId> = owners
         .into_iter()

@@ -18,7 +18,7 @@ use std::{
     collections::BTreeSet,
     ops::Range,
     sync::{
-        Arc, RwLock,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -29,6 +29,7 @@ use atoll_wire::{
     bucket::{Entry, Registry},
 };
 use bytes::Bytes;
+use parking_lot::RwLock;
 use tokio::sync::{Notify, watch};
 
 use crate::{
@@ -183,7 +184,7 @@ impl Buckets {
     /// here.
     pub(crate) fn join(&self, mut other: Registry, now_ms: u64) -> Ticket {
         other.set_access(Access::clone(other.access()).until(now_ms));
-        let mut state = self.state.write().expect("no panic holds it");
+        let mut state = self.state.write();
         let changed = state.registry.join(&other);
         self.keep(&mut state, &changed)
     }
@@ -193,7 +194,7 @@ impl Buckets {
         &self,
         make: impl FnOnce(&mut Access) -> Result<bool, E>,
     ) -> Result<(bool, Ticket), E> {
-        let mut state = self.state.write().expect("no panic holds it");
+        let mut state = self.state.write();
         let mut access = Access::clone(state.registry.access());
         let changed = make(&mut access)?;
         if changed {
@@ -204,7 +205,7 @@ impl Buckets {
 
     /// Retires the dropped buckets if there is no room for a new one.
     fn make_room(&self) {
-        let mut state = self.state.write().expect("no panic holds it");
+        let mut state = self.state.write();
         let retired = state.registry.make_room();
         if !retired.is_empty() {
             drop(self.keep(&mut state, &retired));
@@ -216,7 +217,7 @@ impl Buckets {
         &self,
         make: impl FnOnce(&mut Registry) -> Result<(T, Option<BucketId>), E>,
     ) -> Result<(T, Ticket), E> {
-        let mut state = self.state.write().expect("no panic holds it");
+        let mut state = self.state.write();
         let (made, changed) = make(&mut state.registry)?;
         Ok((made, self.keep(&mut state, changed.as_slice())))
     }
@@ -258,7 +259,7 @@ impl Buckets {
     }
 
     fn read<T>(&self, look: impl FnOnce(&State) -> T) -> T {
-        look(&self.state.read().expect("no panic holds it"))
+        look(&self.state.read())
     }
 }
 

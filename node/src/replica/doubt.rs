@@ -18,7 +18,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Bound,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::Arc,
     time::Duration,
 };
 
@@ -26,6 +26,7 @@ use atoll_paxos::Recovery;
 use atoll_ring::{MemberState, NodeId, Owners, Partition, View};
 use atoll_wire::Ack;
 use bytes::{BufMut as _, Bytes, BytesMut};
+use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
 use crate::{
@@ -109,23 +110,23 @@ impl Doubt {
 
     /// Whether a record of this key was damaged and the key was not compared since. The row is a data row.
     pub(crate) fn covers_key(&self, row: &Bytes) -> bool {
-        self.state().keys.contains_key(row)
+        self.state.lock().keys.contains_key(row)
     }
 
     /// Whether this key could be put in doubt by itself.
     fn has_room_for(&self, row: &Bytes) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         state.keys.len() < self.keys_max || state.keys.contains_key(row)
     }
 
     /// How many keys are in doubt by themselves.
     pub(crate) fn key_count(&self) -> usize {
-        self.state().keys.len()
+        self.state.lock().keys.len()
     }
 
     /// Whether what this node says of a key may be less than it once knew. The row is a data row.
     pub(crate) fn covers(&self, row: &Bytes) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         let in_partition = rows::partition_of_data(row)
             .is_some_and(|partition| state.partitions.contains_key(&partition));
         in_partition || state.keys.contains_key(row)
@@ -133,38 +134,38 @@ impl Doubt {
 
     /// Whether a partition as a whole is in doubt.
     pub(crate) fn covers_partition(&self, partition: Partition) -> bool {
-        self.state().partitions.contains_key(&partition)
+        self.state.lock().partitions.contains_key(&partition)
     }
 
     /// Whether any partition is: such a node confirms no equality.
     pub(crate) fn covers_any_partition(&self) -> bool {
-        !self.state().partitions.is_empty()
+        !self.state.lock().partitions.is_empty()
     }
 
     /// The partitions that must still be compared with this owner.
     pub(crate) fn to_compare_with(&self, owner: NodeId) -> BTreeSet<Partition> {
-        let state = self.state();
+        let state = self.state.lock();
         let partitions = state.partitions.iter().filter(|(_, owners)| owners.contains(&owner));
         partitions.map(|(partition, _)| *partition).collect()
     }
 
     /// How many partitions are in doubt, those included of whose strong keys alone that is so, if there are any.
     pub(crate) fn partition_count(&self, any_strong: bool) -> usize {
-        let state = self.state();
+        let state = self.state.lock();
         let of_strong = state.unheard.keys().filter(|one| !state.partitions.contains_key(one));
         state.partitions.len() + if any_strong { of_strong.count() } else { 0 }
     }
 
     /// Whether a partition is in doubt, be it only its strong keys.
     pub(crate) fn covers_any_of(&self, partition: Partition, any_strong: bool) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         state.partitions.contains_key(&partition)
             || (any_strong && state.unheard.contains_key(&partition))
     }
 
     /// The rows of the keys in doubt, and which damage put them there.
     pub(crate) fn keys(&self) -> Vec<(Bytes, u64)> {
-        self.state().keys.iter().map(|(row, damage)| (row.clone(), *damage)).collect()
+        self.state.lock().keys.iter().map(|(row, damage)| (row.clone(), *damage)).collect()
     }
 
     /// The first rows of a partition's keys in doubt, in order, after this one.
@@ -174,14 +175,14 @@ impl Doubt {
             true => Bound::Excluded(after.clone()),
             false => Bound::Included(Bytes::copy_from_slice(&prefix)),
         };
-        let state = self.state();
+        let state = self.state.lock();
         let rows = state.keys.range((from, Bound::Unbounded)).map(|(row, _)| row);
         rows.take_while(|row| row.starts_with(&prefix)).take(limit).cloned().collect()
     }
 
     /// Why, for people; empty if nothing is.
     pub(crate) fn why(&self) -> String {
-        let state = self.state();
+        let state = self.state.lock();
         if state.partitions.is_empty() { String::new() } else { state.why.clone() }
     }
 
@@ -193,7 +194,7 @@ impl Doubt {
         partitions: impl IntoIterator<Item = (Partition, BTreeSet<NodeId>)>,
         now: Instant,
     ) -> Vec<Write> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.since = Some(now);
         why.clone_into(&mut state.why);
         let mut writes = vec![meta::write(Bytes::from_static(rows::DOUBT_WHY), why.as_bytes())];
@@ -220,7 +221,7 @@ impl Doubt {
         me: NodeId,
         now: Instant,
     ) -> Vec<Write> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let mut writes = state.follow_unheard(before, next, me);
         for partition in state.partitions.keys().copied().collect::<Vec<_>>() {
             let owners_then = before.owners(partition).all();
@@ -267,7 +268,7 @@ impl Doubt {
 
     /// The partitions of which this node has not heard from all owners since it lost its memory.
     pub(crate) fn unheard(&self) -> Vec<Partition> {
-        self.state().unheard.keys().copied().collect()
+        self.state.lock().unheard.keys().copied().collect()
     }
 
     /// Whether this node has heard from so many of these owners since it lost its memory that it knows what they have agreed on.
@@ -277,7 +278,7 @@ impl Doubt {
         partition: Partition,
         owners: Owners<'_>,
     ) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         let Some(unheard) = state.unheard.get(&partition) else { return true };
         let mut recovery = Recovery::of(me, owners);
         let heard = owners.all().into_iter().filter(|owner| !unheard.contains(owner));
@@ -290,7 +291,7 @@ impl Doubt {
 
     /// Of these partitions this node holds all that another owner has, which is in no doubt.
     pub(crate) fn heard(&self, partitions: impl IntoIterator<Item = Partition>, from: NodeId) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.unheard.is_empty() {
             return;
         }
@@ -323,7 +324,7 @@ impl Doubt {
                 || changed.is_some_and(|changed| began < *changed)
         };
         let ticket = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             if too_early(&state) {
                 return Ok(());
             }
@@ -334,7 +335,7 @@ impl Doubt {
             self.disk.write(vec![write_of(partition, &left)], Ack::Durable)
         };
         ticket.done().await?;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if too_early(&state) {
             return Ok(()); // it is in doubt anew
         }
@@ -370,7 +371,7 @@ impl Doubt {
                 writes.extend(self.begin("many records are damaged", [(partition, owners)], now));
             }
             Some(_) | None => {
-                let mut state = self.state();
+                let mut state = self.state.lock();
                 state.damages += 1;
                 let damage = state.damages;
                 state.keys.insert(row.clone(), damage);
@@ -386,7 +387,7 @@ impl Doubt {
     /// yet. False if there is no room for more of them.
     pub(crate) fn doubt_key(&self, row: &Bytes) -> bool {
         {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             if state.keys.contains_key(row) {
                 return true;
             }
@@ -406,11 +407,11 @@ impl Doubt {
     /// Somebody has decided that what is left of this partition's keys in doubt is all there is. Holds for the keys that are
     /// in doubt now, until the node ends.
     pub(crate) fn accept(&self, partition: Partition) {
-        if self.state().unheard.remove(&partition).is_some() {
+        if self.state.lock().unheard.remove(&partition).is_some() {
             self.disk.along(ids_of(rows::unheard(partition), &BTreeSet::new()));
         }
         if self.has_keys_of(partition) {
-            self.state().accepted.insert(partition);
+            self.state.lock().accepted.insert(partition);
             self.added.notify_waiters();
         }
     }
@@ -422,7 +423,7 @@ impl Doubt {
     /// Whether somebody has decided so about a key.
     pub(crate) fn is_accepted(&self, row: &Bytes) -> bool {
         let partition = rows::partition_of_data(row);
-        partition.is_some_and(|partition| self.state().accepted.contains(&partition))
+        partition.is_some_and(|partition| self.state.lock().accepted.contains(&partition))
     }
 
     /// A key was compared with every other owner, and the result is queued here. Its doubt ends when that is on stable
@@ -431,12 +432,12 @@ impl Doubt {
     /// # Errors
     /// The storage failed.
     pub(crate) async fn key_compared(&self, row: &Bytes, damage: u64) -> Result<(), StoreError> {
-        if self.state().keys.get(row) != Some(&damage) {
+        if self.state.lock().keys.get(row) != Some(&damage) {
             return Ok(());
         }
         let gone = Write { space: Space::Quarantine, row: row.clone(), value: None };
         self.disk.write(vec![gone], Ack::Durable).done().await?;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.keys.get(row) == Some(&damage) {
             state.keys.remove(row);
         }
@@ -444,13 +445,9 @@ impl Doubt {
         if let Some(partition) = rows::partition_of_data(row)
             && !self.has_keys_of(partition)
         {
-            self.state().accepted.remove(&partition);
+            self.state.lock().accepted.remove(&partition);
         }
         Ok(())
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no panic holds it")
     }
 }
 

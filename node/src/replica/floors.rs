@@ -8,16 +8,13 @@
 //!   meta   floor/<partition><N>   the floor, as `Floor::encode` writes it
 //! ```
 
-use std::{
-    collections::BTreeMap,
-    ops::RangeInclusive,
-    sync::{Arc, Mutex, MutexGuard},
-};
+use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
 
 use atoll_antientropy::{Dot, Floor, Replica, State};
 use atoll_ring::{NodeId, Partition, View};
 use atoll_wire::{Ack, ErrorCode, Failure, Shard, ShardFloors};
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::LocalReplica;
 use crate::{
@@ -56,7 +53,7 @@ pub(crate) struct KeyFloor {
 impl KeyFloor {
     /// Of the key in this row. Ask after the record was read: reading may find it damaged.
     pub(crate) fn of(replica: &LocalReplica, row: &Bytes) -> KeyFloor {
-        let tables = replica.floors.tables();
+        let tables = replica.floors.tables.lock();
         if tables.held.is_empty() && tables.awaited.is_empty() {
             return KeyFloor::default();
         }
@@ -108,7 +105,7 @@ impl KeyFloor {
 
 /// Whether a change with this event comes too late: a round has fenced it, and may have found it on no disk.
 pub(crate) fn is_fenced(replica: &LocalReplica, row: &Bytes, event: &Dot) -> bool {
-    let tables = replica.floors.tables();
+    let tables = replica.floors.tables.lock();
     let both = [&tables.fences, &tables.held];
     both.iter().any(|floors| !floors.is_empty())
         && shard_of(replica, row).is_some_and(|shard| {
@@ -147,7 +144,7 @@ impl Floors {
 
     /// A record was damaged. If its key cannot be remembered, `untracked` is its partition, whose floors then hold no longer.
     pub(crate) fn note_damage(&self, untracked: Option<Partition>) {
-        self.tables().damages += 1;
+        self.tables.lock().damages += 1;
         if let Some(partition) = untracked {
             self.drop_where(|shard| shard.partition == partition);
         }
@@ -157,22 +154,22 @@ impl Floors {
     pub(crate) fn continuity(&self, replica: &LocalReplica) -> u64 {
         let life =
             replica.lifecycle.start_id() ^ (u64::from(replica.lifecycle.incarnation()) << 16);
-        life.wrapping_add(self.tables().damages)
+        life.wrapping_add(self.tables.lock().damages)
     }
 
     /// The floors of these partitions.
     pub(crate) fn between(&self, first: Partition, last: Partition) -> ShardFloors {
-        let tables = self.tables();
+        let tables = self.tables.lock();
         let held = tables.held.range(shards_of(first, last));
         held.map(|(shard, floor)| (*shard, floor.clone())).collect()
     }
 
     pub(crate) fn of(&self, shard: Shard) -> Floor {
-        self.tables().held.get(&shard).cloned().unwrap_or_default()
+        self.tables.lock().held.get(&shard).cloned().unwrap_or_default()
     }
 
     pub(crate) fn raise(&self, floors: ShardFloors) {
-        let mut tables = self.tables();
+        let mut tables = self.tables.lock();
         let raise = |(shard, floor)| {
             let held = tables.held.entry(shard).or_default();
             held.join(&floor);
@@ -186,7 +183,7 @@ impl Floors {
 
     /// Refuses changes under these floors from now on.
     pub(crate) fn fence(&self, floors: &ShardFloors) {
-        let mut tables = self.tables();
+        let mut tables = self.tables.lock();
         for (shard, floor) in floors {
             tables.fences.entry(*shard).or_default().join(floor);
         }
@@ -194,7 +191,7 @@ impl Floors {
 
     /// Until the guard is dropped, unknown values under these floors are taken only from replicas that have the floor.
     pub(crate) fn await_floors(&self, floors: ShardFloors) -> Awaited<'_> {
-        let mut tables = self.tables();
+        let mut tables = self.tables.lock();
         tables.attempts += 1;
         let attempt = tables.attempts;
         tables.awaited.insert(attempt, floors);
@@ -203,7 +200,7 @@ impl Floors {
 
     pub(crate) fn drop_where(&self, is_void: impl Fn(Shard) -> bool) {
         let mut writes = Vec::new();
-        self.tables().held.retain(|shard, _| {
+        self.tables.lock().held.retain(|shard, _| {
             if is_void(*shard) {
                 writes.push(Write { space: Space::Meta, row: rows::floor(*shard), value: None });
             }
@@ -217,10 +214,6 @@ impl Floors {
             drop(self.disk.write(writes, Ack::Durable));
         }
     }
-
-    fn tables(&self) -> MutexGuard<'_, Tables> {
-        self.tables.lock().expect("no panic holds it")
-    }
 }
 
 /// See [`Floors::await_floors`].
@@ -231,7 +224,7 @@ pub(crate) struct Awaited<'a> {
 
 impl Drop for Awaited<'_> {
     fn drop(&mut self) {
-        self.floors.tables().awaited.remove(&self.attempt);
+        self.floors.tables.lock().awaited.remove(&self.attempt);
     }
 }
 

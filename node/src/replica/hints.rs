@@ -14,7 +14,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -23,6 +23,7 @@ use atoll_antientropy::State;
 use atoll_ring::{NodeId, Partition};
 use atoll_wire::{Ack, limits::STATE_TAIL_BYTES_MAX};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::{
@@ -117,7 +118,7 @@ impl Hints {
         let state = state.encode();
         let value = Record::encode(&row, note, &state);
         {
-            let mut all = self.held.lock().expect("no panic holds it");
+            let mut all = self.held.lock();
             let held = all.entry(target).or_default();
             let bytes = held.bytes.saturating_sub(before.unwrap_or(0)) + value.len() as u64;
             // what could never be sent is not kept either
@@ -136,7 +137,7 @@ impl Hints {
 
     /// Whether so many bytes more could be kept for an owner.
     pub(crate) fn has_room(&self, target: NodeId, bytes: usize) -> bool {
-        let held = self.held.lock().expect("no panic holds it");
+        let held = self.held.lock();
         let kept = held.get(&target).map_or(0, |held| held.bytes);
         kept + bytes as u64 <= self.limits.bytes_per_owner_max
     }
@@ -167,7 +168,7 @@ impl Hints {
     }
 
     fn removed(&self, target: NodeId, value: &Bytes) {
-        let mut all = self.held.lock().expect("no panic holds it");
+        let mut all = self.held.lock();
         let held = all.entry(target).or_default();
         held.count = held.count.saturating_sub(1);
         held.bytes = held.bytes.saturating_sub(value.len() as u64);
@@ -175,7 +176,7 @@ impl Hints {
 
     /// Hints kept for an owner.
     pub(crate) fn count(&self, target: NodeId) -> u64 {
-        let held = self.held.lock().expect("no panic holds it");
+        let held = self.held.lock();
         held.get(&target).map_or(0, |held| held.count)
     }
 
@@ -192,18 +193,18 @@ impl Hints {
 
     /// For whom any are kept.
     pub(crate) fn targets(&self) -> Vec<NodeId> {
-        let held = self.held.lock().expect("no panic holds it");
+        let held = self.held.lock();
         held.iter().filter(|(_, held)| held.count > 0).map(|(target, _)| *target).collect()
     }
 
     /// Hints kept.
     pub(crate) fn total(&self) -> u64 {
-        self.held.lock().expect("no panic holds it").values().map(|held| held.count).sum()
+        self.held.lock().values().map(|held| held.count).sum()
     }
 
     /// Bytes of the hints kept.
     pub(crate) fn bytes(&self) -> u64 {
-        self.held.lock().expect("no panic holds it").values().map(|held| held.bytes).sum()
+        self.held.lock().values().map(|held| held.bytes).sum()
     }
 
     /// Hints there was no room for.

@@ -9,14 +9,12 @@
 //! all nodes were, at the same moment, nobody can tell. The counters given out since then are still known to clients, in
 //! contexts; the jump keeps new ones apart from them.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex},
-};
+use std::{collections::HashMap, sync::Arc};
 
 use atoll_antientropy::{Actor, Lease};
 use atoll_ring::Partition;
 use atoll_wire::Ack;
+use parking_lot::Mutex;
 
 use crate::{
     mutation::{self, Mutation},
@@ -81,7 +79,7 @@ impl Leases {
     pub(crate) async fn ready(&self, partition: Partition) -> Result<(), StoreError> {
         loop {
             let end = {
-                let mut held = self.held.lock().expect("no panic holds it");
+                let mut held = self.held.lock();
                 let lease = held.entry(partition).or_insert_with(|| Lease::resume(self.first));
                 if lease.remaining() > 0 {
                     return Ok(());
@@ -92,7 +90,7 @@ impl Leases {
             // later, greater end is never followed by a smaller one on disk; in memory the greater one stays.
             let write = meta::write_number(rows::lease(self.actor, partition), end);
             self.disk.write(vec![write], Ack::Durable).done().await?;
-            let mut held = self.held.lock().expect("no panic holds it");
+            let mut held = self.held.lock();
             let lease = held.entry(partition).or_insert_with(|| Lease::resume(self.first));
             if end > lease.next_end(0) {
                 lease.extend_to(end);
@@ -102,14 +100,14 @@ impl Leases {
 
     /// A deliberate bug: counters go with the partition.
     pub(crate) fn forget(&self, partition: Partition) {
-        self.held.lock().expect("no panic holds it").remove(&partition);
+        self.held.lock().remove(&partition);
         let row = rows::lease(self.actor, partition);
         drop(self.disk.write(vec![Write { space: Space::Meta, row, value: None }], Ack::Written));
     }
 
     /// The next counter; `None` if the block is used up ([`Leases::ready`] gets a new one).
     pub(crate) fn take(&self, partition: Partition) -> Option<u64> {
-        self.held.lock().expect("no panic holds it").get_mut(&partition)?.take()
+        self.held.lock().get_mut(&partition)?.take()
     }
 }
 

@@ -3,13 +3,14 @@
 //! `membership/startup` decides these by asking the peers; this module holds the result.
 
 use std::sync::{
-    Arc, Mutex, RwLock,
+    Arc,
     atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
 };
 
 use atoll_antientropy::{Actor, Standing};
 use atoll_ring::{NodeId, Partition};
 use atoll_wire::Commit;
+use parking_lot::{Mutex, RwLock};
 
 use crate::{
     cluster::Cluster,
@@ -94,7 +95,7 @@ impl Lifecycle {
 
     /// Under which name it makes events; none before it may.
     pub(crate) fn actor(&self) -> Option<Actor> {
-        self.life.read().expect("no panic holds it").as_ref().map(|life| life.actor)
+        self.life.read().as_ref().map(|life| life.actor)
     }
 
     /// Its present incarnation: before it serves, that of its last start.
@@ -123,13 +124,13 @@ impl Lifecycle {
         Scope::Node.assert_held();
         let first = first_counter(self.cluster.clock.wall_ms(), self.began.id);
         let leases = Leases::open(actor, first, self.disk.clone())?;
-        *self.life.write().expect("no panic holds it") = Some(Arc::new(Life { actor, leases }));
+        *self.life.write() = Some(Arc::new(Life { actor, leases }));
         Ok(())
     }
 
     /// What it makes events with. It may be another one after an await.
     pub(crate) fn life(&self) -> Arc<Life> {
-        let life = self.life.read().expect("no panic holds it");
+        let life = self.life.read();
         life.clone().expect("nothing is asked of a node that does not serve")
     }
 
@@ -182,7 +183,7 @@ impl Lifecycle {
 
     /// Says what it waits for before it serves.
     pub(crate) fn note_rising(&self, what: &str) {
-        let mut rising = self.rising.lock().expect("no panic holds it");
+        let mut rising = self.rising.lock();
         if *rising != what {
             tracing::info!(what, "starting");
             what.clone_into(&mut rising);
@@ -193,7 +194,7 @@ impl Lifecycle {
     pub(crate) fn rising(&self) -> String {
         match self.actor() {
             Some(_) => String::new(),
-            None => self.rising.lock().expect("no panic holds it").clone(),
+            None => self.rising.lock().clone(),
         }
     }
 

@@ -6,7 +6,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, OnceLock},
+    sync::{Arc, OnceLock},
 };
 
 use atoll_transport::{Caller, Holder};
@@ -14,6 +14,7 @@ use atoll_wire::{
     Access, AccessChange, BucketId, Certificates, Change, ErrorCode, Failure, Grant, Granted,
     Right, Role, Write, limits::RETIRED_BUCKETS_MAX,
 };
+use parking_lot::Mutex;
 
 use crate::{audit::AuditLog, replica::buckets::Buckets};
 
@@ -73,7 +74,7 @@ pub(crate) fn may(
         return Ok(());
     }
     let access = permissions.buckets.access().borrow().clone();
-    let mut remembered = permissions.remembered.lock().expect("no panic holds it");
+    let mut remembered = permissions.remembered.lock();
     if !Arc::ptr_eq(&remembered.by, &access) || remembered.rights.len() >= REMEMBERED_MAX {
         *remembered = Remembered { by: access.clone(), rights: BTreeMap::new() };
     }

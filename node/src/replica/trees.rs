@@ -14,7 +14,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, RwLock},
+    sync::Arc,
 };
 
 use atoll_antientropy::{
@@ -24,6 +24,7 @@ use atoll_antientropy::{
 use atoll_ring::{NodeId, Owners, Partition, Partitions, View};
 use atoll_wire::BucketId;
 use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
 use crate::{
@@ -152,7 +153,7 @@ impl Trees {
             let next = Owned::of(view.owners(partition), me);
             let index = partition.index();
             let n = |owned: &Option<Owned>| owned.as_ref().map(|owned| owned.n);
-            let before = n(&self.state().owned[index]);
+            let before = n(&self.state.lock().owned[index]);
             if n(&next) == before {
                 continue;
             }
@@ -162,20 +163,20 @@ impl Trees {
                 (Some(mut next), Some((from, most)))
                     if next.n.1 == most && !self.buckets.any_with_copies(next.n.0..from) =>
                 {
-                    let kept = self.state().owned[index].take().expect("it was there");
+                    let kept = self.state.lock().owned[index].take().expect("it was there");
                     next.trees = kept.trees;
                     next.trees.retain(|n, _| *n >= next.n.0);
                     Some(next)
                 }
                 (Some(next), _) => Some(self.made_at_once(partition, next)?),
             };
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.owned[index] = made;
             if state.making.as_ref().is_some_and(|(name, ..)| name.partition == partition) {
                 state.making = None; // it is begun again
             }
         }
-        *self.shared.write().expect("no panic holds it") = shared(view, me);
+        *self.shared.write() = shared(view, me);
         Ok(())
     }
 
@@ -217,7 +218,7 @@ impl Trees {
         };
         let fingerprint = |said: Option<Summary>| said.map(|said| self.key.of(row, &said.digest));
         let (old, new) = (fingerprint(before), fingerprint(after));
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let State { owned, wanted, making } = &mut *state;
         let Some(Some(owned)) = owned.get_mut(partition.index()) else { return }; // not an owner
         let Some(n) = owned.tree(self.buckets.copies(of_row(row))) else { return }; // not of this bucket
@@ -244,7 +245,7 @@ impl Trees {
     /// The trees that both this node and another keep, in order: those of each partition that both own, from the greater of
     /// their places on.
     pub(crate) fn shared(&self, peer: NodeId) -> Arc<[TreeName]> {
-        let shared = self.shared.read().expect("no panic holds it");
+        let shared = self.shared.read();
         shared.get(&peer).cloned().unwrap_or_default()
     }
 
@@ -258,7 +259,7 @@ impl Trees {
 
     /// The others that own something together with this node.
     pub(crate) fn peers(&self) -> Vec<NodeId> {
-        self.shared.read().expect("no panic holds it").keys().copied().collect()
+        self.shared.read().keys().copied().collect()
     }
 
     /// All that this node holds of what it shares with another, in one number.
@@ -268,7 +269,7 @@ impl Trees {
 
     /// The roots of what this node shares with another, labelled, in order.
     pub(crate) fn roots(&self, peer: NodeId) -> Vec<u64> {
-        let state = self.state();
+        let state = self.state.lock();
         let root = |name: &TreeName| {
             let root = state.of(*name).map_or(0, |counted| counted.tree.root());
             labelled(u16::from(name.n), labelled(name.partition.0, root))
@@ -278,7 +279,7 @@ impl Trees {
 
     /// The root of a tree; none if this node does not keep it.
     pub(crate) fn root(&self, name: TreeName) -> Option<u64> {
-        let state = self.state();
+        let state = self.state.lock();
         let owned = state.owned.get(name.partition.index())?.as_ref()?;
         owned.tree(name.n).filter(|n| *n == name.n)?;
         Some(owned.trees.get(&name.n).map_or(0, |counted| counted.tree.root()))
@@ -286,7 +287,7 @@ impl Trees {
 
     /// The tree in which a bucket's rows of a partition are; none if they are not kept here.
     pub(crate) fn of_bucket(&self, partition: Partition, bucket: BucketId) -> Option<TreeName> {
-        let state = self.state();
+        let state = self.state.lock();
         let owned = state.owned.get(partition.index())?.as_ref()?;
         let n = owned.tree(self.buckets.copies(bucket))?;
         Some(TreeName { partition, n })
@@ -294,25 +295,25 @@ impl Trees {
 
     /// How deep a tree is.
     pub(crate) fn depth(&self, name: TreeName) -> u8 {
-        self.state().of(name).map_or(0, |counted| counted.tree.depth())
+        self.state.lock().of(name).map_or(0, |counted| counted.tree.depth())
     }
 
     /// Keys of a partition, tombstones included.
     pub(crate) fn keys(&self, partition: Partition) -> u64 {
-        let state = self.state();
+        let state = self.state.lock();
         let owned = state.owned.get(partition.index()).and_then(Option::as_ref);
         owned.map_or(0, |owned| owned.trees.values().map(|counted| counted.tree.keys()).sum())
     }
 
     /// Keys of all partitions, tombstones included. The store only guesses: what was changed lately counts several times there.
     pub(crate) fn all_keys(&self) -> u64 {
-        self.state().all().map(|counted| counted.tree.keys()).sum()
+        self.state.lock().all().map(|counted| counted.tree.keys()).sum()
     }
 
     /// The sums of what lies directly below a place.
     pub(crate) fn children(&self, name: TreeName, place: Place) -> Result<[u64; 16], StoreError> {
         {
-            let state = self.state();
+            let state = self.state.lock();
             let Some(counted) = state.of(name) else { return Ok([0; 16]) };
             if let Some(children) = counted.tree.children(place) {
                 return Ok(children);
@@ -366,7 +367,7 @@ impl Trees {
                 break;
             }
         }
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let cell = state.of(name).and_then(|counted| counted.tree.cell(place));
         if cell.is_some_and(|cell| cell != sum) && state.wanted.insert(name) {
             tracing::error!(%partition, n = name.n, "a tree does not say what its rows say; it is made anew");
@@ -388,7 +389,7 @@ impl Trees {
     async fn grow(&self) -> Result<(), StoreError> {
         loop {
             let wanted = self.wanted.notified();
-            let next = self.state().wanted.first().copied();
+            let next = self.state.lock().wanted.first().copied();
             match next {
                 Some(name) => self.make(name).await?,
                 None => wanted.await,
@@ -399,7 +400,7 @@ impl Trees {
     /// Makes a tree anew, a page at a time.
     async fn make(&self, name: TreeName) -> Result<(), StoreError> {
         {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             let keys = state.of(name).map_or(0, |counted| counted.tree.keys());
             state.making = Some((name, self.empty(keys), None));
         }
@@ -412,14 +413,14 @@ impl Trees {
     /// Puts one more page into the tree that is being made; after the last one the tree takes its place. Whether there was
     /// one.
     fn make_some(&self, name: TreeName) -> Result<bool, StoreError> {
-        let after = match &self.state().making {
+        let after = match &self.state.lock().making {
             Some((_, _, last)) => last.clone(),
             None => return Ok(false), // the partition has other owners since
         };
         let mut page = self.page(name.partition, after.as_deref())?;
         let last = page.last().map(|(row, _)| row.clone());
         page.retain(|(row, _)| self.of_bucket(name.partition, of_row(row)) == Some(name));
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let State { owned, wanted, making } = &mut *state;
         let Some((_, mut counted, _)) = making.take() else { return Ok(false) };
         self.feed(&mut counted, &page);
@@ -489,10 +490,6 @@ impl Trees {
 
     fn empty(&self, keys: u64) -> Counted {
         Counted { tree: Tree::with_room(self.bits, keys), census: Census::default() }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no panic holds it")
     }
 }
 

@@ -9,10 +9,11 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::Instant};
 
 /// Requests of one user that are in work while a busy node has others, too.
@@ -73,7 +74,7 @@ impl Turn {
 impl FairShares {
     /// A user asks for something of a node that keeps up, or does not.
     pub(crate) fn ask(self: &Arc<Self>, user: u128, keeps_up: bool, now: Instant) -> Turn {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.note(user, now);
         let is_free = keeps_up || state.is_alone(user);
         let held = state.users.entry(user).or_default();
@@ -86,16 +87,12 @@ impl FairShares {
         held.waiting.push_back(turn);
         Turn::Later(comes)
     }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no panic holds it")
-    }
 }
 
 impl Drop for Share {
     fn drop(&mut self) {
         let mut unclaimed = Vec::new();
-        let mut state = self.of.state();
+        let mut state = self.of.0.lock();
         let is_alone = state.is_alone(self.user);
         let held = state.users.get_mut(&self.user).expect("this is in work");
         held.in_work -= 1;
@@ -203,6 +200,6 @@ mod tests {
         let (in_work, waiting) = ask(&shares, ANN, 2 * SHARE, now);
         drop(in_work);
         drop(waiting);
-        assert!(shares.state().users.is_empty());
+        assert!(shares.0.lock().users.is_empty());
     }
 }

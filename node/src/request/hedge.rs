@@ -6,12 +6,11 @@
 //! twentieth, so they are never more than 5 % of the reads.
 
 use std::{
-    sync::{
-        Mutex,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
+
+use parking_lot::Mutex;
 
 use crate::request::peer_latency::Histogram;
 
@@ -41,20 +40,20 @@ struct State {
 impl Hedge {
     /// A read asks other owners: pays its twentieth, and hears how long to wait for them. None until enough is known.
     pub(crate) fn begin(&self) -> Option<Duration> {
-        let mut state = self.state.lock().expect("no panic holds it");
+        let mut state = self.state.lock();
         state.purse = (state.purse + 1).min(SAVED_MAX * READS_PER_HEDGE);
         state.p95()
     }
 
     /// An owner has answered after this time.
     pub(crate) fn answered(&self, after: Duration) {
-        let mut state = self.state.lock().expect("no panic holds it");
+        let mut state = self.state.lock();
         state.answers.add(after);
     }
 
     /// Takes a hedge out of the purse, if there is one.
     pub(crate) fn take(&self) -> bool {
-        let mut state = self.state.lock().expect("no panic holds it");
+        let mut state = self.state.lock();
         let Some(left) = state.purse.checked_sub(READS_PER_HEDGE) else { return false };
         state.purse = left;
         self.sent.fetch_add(1, Ordering::Relaxed);

@@ -16,12 +16,10 @@
 //!
 //! Only clients' requests are refused. What other nodes ask for belongs to requests that somebody has taken on already.
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use atoll_wire::{ErrorCode, Failure};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::fair_share::Share;
@@ -98,7 +96,7 @@ impl LoadShedder {
 
     /// Whether the thread came to rest lately.
     pub(crate) fn keeps_up(&self) -> bool {
-        self.state().busy_since.is_none()
+        self.0.lock().busy_since.is_none()
     }
 
     /// Takes a client's request on, whose turn it is, or refuses it.
@@ -108,7 +106,7 @@ impl LoadShedder {
         clock: &dyn Clock,
     ) -> Result<Taken, Failure> {
         let now = clock.now();
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if now >= state.looked + LOOK {
             state.look(now, clock.worked());
         }
@@ -118,10 +116,6 @@ impl LoadShedder {
         state.in_work += 1;
         drop(state);
         Ok(Taken { by: self.clone(), _share: share })
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no panic holds it")
     }
 }
 
@@ -163,7 +157,7 @@ impl State {
 
 impl Drop for Taken {
     fn drop(&mut self) {
-        let mut state = self.by.state();
+        let mut state = self.by.0.lock();
         state.in_work -= 1;
         state.ended += 1;
     }

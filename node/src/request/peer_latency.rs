@@ -14,13 +14,14 @@
 //! Always on. A sample costs a lookup and an addition, a node 650 bytes. Only answers are counted, so a node that is silent
 //! looks as it did when it last spoke; whether it does is the business of [`crate::cluster::failure_detector`].
 
-use std::{cmp::Reverse, collections::BTreeMap, sync::Mutex, time::Duration};
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use atoll_ring::NodeId;
 use atoll_wire::{
     Ack, LEGS_NODES_MAX, LegsReport, Measured, NodeLegs, Times,
     times::{TIMES_BUCKETS, bucket, upper_edge},
 };
+use parking_lot::Mutex;
 
 /// Answers after which older ones count half.
 const SAMPLES_MAX: u16 = 1024;
@@ -54,13 +55,13 @@ pub(crate) struct PeerLatencies {
 impl PeerLatencies {
     /// A replica has answered after this time.
     pub(crate) fn add(&self, node: NodeId, leg: Leg, after: Duration) {
-        let mut nodes = self.nodes.lock().expect("no panic holds it");
+        let mut nodes = self.nodes.lock();
         nodes.entry(node).or_default()[leg as usize].add(after);
     }
 
     /// What is known of a replica; none until it has answered.
     pub(crate) fn of(&self, node: NodeId, leg: Leg) -> Option<Measured> {
-        let nodes = self.nodes.lock().expect("no panic holds it");
+        let nodes = self.nodes.lock();
         let histogram = &nodes.get(&node)?[leg as usize];
         let micros = |time: Duration| u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
         Some(Measured {
@@ -72,7 +73,7 @@ impl PeerLatencies {
 
     /// All of it, for whoever reckons with it: of a large cluster those with the most answers.
     pub(crate) fn report(&self) -> LegsReport {
-        let nodes = self.nodes.lock().expect("no panic holds it");
+        let nodes = self.nodes.lock();
         let mut most: Vec<_> = nodes.iter().collect();
         most.sort_by_key(|(_, legs)| Reverse(legs.iter().map(|leg| leg.total()).max()));
         most.truncate(LEGS_NODES_MAX);
@@ -85,7 +86,7 @@ impl PeerLatencies {
 
     /// These are the members from now on.
     pub(crate) fn follow(&self, members: impl Fn(NodeId) -> bool) {
-        self.nodes.lock().expect("no panic holds it").retain(|node, _| members(*node));
+        self.nodes.lock().retain(|node, _| members(*node));
     }
 }
 

@@ -9,13 +9,14 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
 
 use atoll_ring::NodeId;
 use atoll_wire::{Deed, Reply, Step, Trace};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::{
@@ -78,7 +79,7 @@ impl Traces {
     }
 
     fn begin(&self, now: Instant) -> Traced {
-        let mut live = self.live.lock().expect("no panic holds it");
+        let mut live = self.live.lock();
         if live.len() >= TRACES_MAX {
             return Traced::NoRoom;
         }
@@ -88,14 +89,14 @@ impl Traces {
     }
 
     fn change(&self, number: u64, change: impl FnOnce(&mut Trace, Instant)) {
-        let mut live = self.live.lock().expect("no panic holds it");
+        let mut live = self.live.lock();
         if let Some((began, trace)) = live.get_mut(&number) {
             change(trace, *began); // otherwise the answer has left, and this went on in the background
         }
     }
 
     fn end(&self, number: u64) -> Option<Trace> {
-        let mut live = self.live.lock().expect("no panic holds it");
+        let mut live = self.live.lock();
         live.remove(&number).map(|(_, trace)| trace)
     }
 }

@@ -17,7 +17,7 @@
 use std::{
     collections::{BTreeMap, HashMap},
     sync::{
-        Arc, Mutex, OnceLock,
+        Arc, OnceLock,
         atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
@@ -26,6 +26,7 @@ use std::{
 use atoll_antientropy::Digest;
 use atoll_wire::{Ack, Commit};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::{
@@ -227,7 +228,7 @@ impl Disk {
     /// The engine failed; the node stops.
     pub fn get(&self, space: Space, row: &Bytes) -> Result<Option<Bytes>, StoreError> {
         scope_of(space, row).assert_held();
-        let ahead = self.shared.ahead.lock().expect("no panic holds it");
+        let ahead = self.shared.ahead.lock();
         if let Some((_, value)) = ahead.get(&(space, row.clone())) {
             return Ok(value.clone());
         }
@@ -264,10 +265,10 @@ impl Disk {
             self.outlines.forget(&record.row);
         }
         // held from here on: batches reach the writer in the order of their numbers
-        let queue = self.queue.lock().expect("no panic holds it");
+        let queue = self.queue.lock();
         let number = shared.last_given.fetch_add(1, Ordering::Relaxed) + 1;
         {
-            let mut ahead = shared.ahead.lock().expect("no panic holds it");
+            let mut ahead = shared.ahead.lock();
             for write in &writes {
                 let name = (write.space, write.row.clone());
                 ahead.insert(name, (number, write.value.clone()));
@@ -308,7 +309,7 @@ impl Disk {
     /// Lets a row of the node's own go with the next commit, whenever there is one: nobody waits for it, and it is no
     /// reason for a sync. A newer one takes its place. [`Disk::get`] does not see it before.
     pub fn along(&self, write: Write) {
-        self.shared.riders.lock().expect("no panic holds it").insert(write.row.clone(), write);
+        self.shared.riders.lock().insert(write.row.clone(), write);
     }
 
     /// Whether what is written now will be kept, as far as one can know beforehand.
@@ -316,7 +317,7 @@ impl Disk {
     /// # Errors
     /// The storage has failed, or no more writes are taken.
     pub fn takes_writes(&self) -> Result<(), StoreError> {
-        let open = self.queue.lock().expect("no panic holds it").is_some();
+        let open = self.queue.lock().is_some();
         if open && self.shared.failure.get().is_none() {
             Ok(())
         } else {
@@ -348,7 +349,7 @@ impl Disk {
 
     /// The last commit on stable storage.
     pub fn commit(&self) -> Commit {
-        *self.shared.fsynced.lock().expect("no panic holds it")
+        *self.shared.fsynced.lock()
     }
 
     /// Commits from now on have numbers above this one: somebody remembers it of a time that this store does not.
@@ -421,7 +422,7 @@ impl Disk {
 
     /// No more writes; the writer ends when it has settled what is queued.
     pub fn close(&self) {
-        self.queue.lock().expect("no panic holds it").take();
+        self.queue.lock().take();
     }
 }
 
@@ -454,9 +455,9 @@ impl Pace {
 impl Shared {
     /// Applies a group as one batch under the next commit number.
     fn apply(&self, mut group: Vec<Queued>) -> Result<Applied, StoreError> {
-        let mut before = *self.fsynced.lock().expect("no panic holds it");
+        let mut before = *self.fsynced.lock();
         before.sequence = before.sequence.max(self.above.load(Ordering::Relaxed));
-        let riders = std::mem::take(&mut *self.riders.lock().expect("no panic holds it"));
+        let riders = std::mem::take(&mut *self.riders.lock());
         let mut writes: Vec<Write> = riders.into_values().collect(); // first: what is queued may know better
         let ours = writes.len();
         writes.extend(group.iter_mut().flat_map(|queued| std::mem::take(&mut queued.writes)));
@@ -466,7 +467,7 @@ impl Shared {
         self.store.apply(&writes).inspect_err(|error| self.fail(error.clone()))?;
         let last = group.last().map_or(0, |queued| queued.number);
         {
-            let mut ahead = self.ahead.lock().expect("no panic holds it");
+            let mut ahead = self.ahead.lock();
             for write in writes {
                 let name = (write.space, write.row);
                 if ahead.get(&name).is_some_and(|(number, _)| *number <= last) {
@@ -484,7 +485,7 @@ impl Shared {
         if !mutation::is_on(Mutation::SkipFsync) {
             self.store.sync().inspect_err(|error| self.fail(error.clone()))?;
         }
-        *self.fsynced.lock().expect("no panic holds it") = commit;
+        *self.fsynced.lock() = commit;
         if let Some(mark) = &self.mark {
             mark.set(commit);
         }
@@ -605,7 +606,7 @@ mod tests {
         first.done().await.expect("memory");
         second.done().await.expect("memory");
         assert_eq!(read(&disk, "a").as_deref(), Some(&b"2"[..]));
-        assert!(disk.shared.ahead.lock().expect("no panic").is_empty(), "nothing is left behind");
+        assert!(disk.shared.ahead.lock().is_empty(), "nothing is left behind");
     }
 
     /// A group does not take away what was queued behind it: reads never go back to an older value.

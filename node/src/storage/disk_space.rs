@@ -14,12 +14,10 @@
 //!
 //! The node looks every [`LOOK_EVERY`], and a burst between two looks makes it look sooner: see [`LOOK_AFTER_PART`].
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use atoll_wire::{ErrorCode, Failure};
+use parking_lot::Mutex;
 
 use crate::storage::{Room, commit::Disk};
 
@@ -78,7 +76,7 @@ impl DiskSpace {
 
     /// Looks how much is free, and turns read-only or back.
     pub(crate) fn look(&self) {
-        self.look_into(&mut self.seen());
+        self.look_into(&mut self.seen.lock());
     }
 
     /// Whether there is room for a change.
@@ -86,7 +84,7 @@ impl DiskSpace {
     /// # Errors
     /// The refusal: the node is read-only.
     pub(crate) fn check(&self) -> Result<(), Failure> {
-        let mut seen = self.seen();
+        let mut seen = self.seen.lock();
         let look_after = match seen.room {
             Some(room) => needed_bytes(room.total_bytes) / LOOK_AFTER_PART,
             None => u64::MAX,
@@ -102,12 +100,12 @@ impl DiskSpace {
 
     /// Something was removed: on a full disk its space must be asked back.
     pub(crate) fn removed(&self) {
-        self.seen().removed = true;
+        self.seen.lock().removed = true;
     }
 
     /// Tells the engine to give back what was removed while the disk was full.
     fn reclaim(&self) {
-        let mut seen = self.seen();
+        let mut seen = self.seen.lock();
         if seen.read_only.is_some() && std::mem::take(&mut seen.removed) {
             self.disk.reclaim();
         }
@@ -115,12 +113,12 @@ impl DiskSpace {
 
     /// Bytes free, as of the last look; 0 where nobody can tell.
     pub(crate) fn free_bytes(&self) -> u64 {
-        self.seen().room.map_or(0, |room| room.free_bytes)
+        self.seen.lock().room.map_or(0, |room| room.free_bytes)
     }
 
     /// Why no writes are taken; empty if they are.
     pub(crate) fn read_only(&self) -> String {
-        self.seen().read_only.clone().unwrap_or_default()
+        self.seen.lock().read_only.clone().unwrap_or_default()
     }
 
     /// Asks the file system on the caller's thread. That takes microseconds, as long as the disk answers at all; if
@@ -144,10 +142,6 @@ impl DiskSpace {
             (None, None) | (Some(_), Some(_)) => {}
         }
         seen.read_only = read_only;
-    }
-
-    fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.seen.lock().expect("no panic holds it")
     }
 }
 

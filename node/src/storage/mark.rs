@@ -5,13 +5,10 @@
 //! here. The mark is written after each sync and not synced itself, so it may lag, never lead: a power loss may take the
 //! newest marks along, but what is read here was on stable storage.
 
-use std::{
-    fs::File,
-    os::unix::fs::FileExt as _,
-    sync::{Arc, Mutex},
-};
+use std::{fs::File, os::unix::fs::FileExt as _, sync::Arc};
 
 use atoll_wire::Commit;
+use parking_lot::Mutex;
 
 use super::Write;
 
@@ -43,7 +40,7 @@ impl DurableMark {
     /// The commit; none if none was ever written whole.
     pub fn read(&self) -> Commit {
         let file = match &self.0 {
-            Place::Memory(commit) => return *commit.lock().expect("no panic holds it"),
+            Place::Memory(commit) => return *commit.lock(),
             Place::File(file) => file,
         };
         let mut bytes = [0; BYTES];
@@ -62,7 +59,7 @@ impl DurableMark {
     pub fn set(&self, commit: Commit) {
         let file = match &self.0 {
             Place::Memory(marked) => {
-                *marked.lock().expect("no panic holds it") = commit;
+                *marked.lock() = commit;
                 return;
             }
             Place::File(file) => file,

@@ -10,10 +10,11 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     ops::Bound,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::Arc,
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::{Room, Snapshot, Space, Store, StoreError, Write};
 
@@ -51,7 +52,7 @@ impl MemoryStore {
 
     /// Power loss: of the batches that were not synced only the first `keep` survive.
     pub fn crash(&self, keep: usize) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let survivors: Vec<_> =
             std::mem::take(&mut state.unsynced).into_iter().take(keep).collect();
         for batch in survivors {
@@ -63,7 +64,7 @@ impl MemoryStore {
     /// Power loss on a disk that had lied: of the batches that were synced the last few are lost too, and all that was
     /// not. Returns how many could be lost.
     pub fn lose_tail(&self, batches: usize) -> usize {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.unsynced.clear();
         let kept = state.tail.len().saturating_sub(batches);
         let lost = state.tail.split_off(kept);
@@ -79,37 +80,37 @@ impl MemoryStore {
 
     /// An empty disk in the place of this one.
     pub fn wipe(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         *state = State { room: state.room, ..State::default() };
     }
 
     /// A disk that holds what this one had synced: what a backup takes, and a way to see what a fault would do.
     pub fn copy(&self) -> MemoryStore {
-        let synced = self.state().synced.clone();
+        let synced = self.state.lock().synced.clone();
         let state = State { visible: synced.clone(), synced, ..State::default() };
         MemoryStore { state: Mutex::new(state) }
     }
 
     /// The same disk once more, what is not synced and what can be lost included.
     pub fn twin(&self) -> MemoryStore {
-        MemoryStore { state: Mutex::new(self.state().clone()) }
+        MemoryStore { state: Mutex::new(self.state.lock().clone()) }
     }
 
     /// An older copy in the place of this disk.
     pub fn restore(&self, copy: &MemoryStore) {
-        let synced = copy.state().synced.clone();
-        let mut state = self.state();
+        let synced = copy.state.lock().synced.clone();
+        let mut state = self.state.lock();
         *state = State { visible: synced.clone(), synced, room: state.room, ..State::default() };
     }
 
     /// What a power loss would leave in a row.
     pub fn synced_row(&self, space: Space, row: &Bytes) -> Option<Bytes> {
-        self.state().synced.get(&(space, row.clone())).cloned()
+        self.state.lock().synced.get(&(space, row.clone())).cloned()
     }
 
     /// The rows that a power loss would spare.
     pub fn synced(&self, space: Space) -> Vec<(Bytes, Bytes)> {
-        let state = self.state();
+        let state = self.state.lock();
         let from = (space, Bytes::new());
         let rows = state.synced.range(from..).take_while(|((at, _), _)| *at == space);
         rows.map(|((_, row), value)| (row.clone(), value.clone())).collect()
@@ -117,18 +118,18 @@ impl MemoryStore {
 
     /// Batches a crash could take.
     pub fn unsynced(&self) -> usize {
-        self.state().unsynced.len()
+        self.state.lock().unsynced.len()
     }
 
     /// How much fits from now on: each batch takes what its rows and values have in bytes, and gives nothing back.
     /// `None`, and so from the beginning: nobody can tell.
     pub fn set_room(&self, room: Option<Room>) {
-        self.state().room = room;
+        self.state.lock().room = room;
     }
 
     /// Damages a row: flips a bit in the middle of its value, on disk and in view.
     pub fn damage(&self, space: Space, row: &[u8]) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let name = (space, Bytes::copy_from_slice(row));
         let Some(value) = state.visible.get(&name) else { return false };
         let mut bytes = value.to_vec();
@@ -139,15 +140,11 @@ impl MemoryStore {
         state.visible.insert(name, bytes);
         true
     }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no panic holds it")
-    }
 }
 
 impl Store for MemoryStore {
     fn get(&self, space: Space, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        Ok(self.state().visible.get(&(space, Bytes::copy_from_slice(row))).cloned())
+        Ok(self.state.lock().visible.get(&(space, Bytes::copy_from_slice(row))).cloned())
     }
 
     fn scan(
@@ -162,7 +159,8 @@ impl Store for MemoryStore {
             None => Bound::Included((space, Bytes::copy_from_slice(prefix))),
         };
         Ok(self
-            .state()
+            .state
+            .lock()
             .visible
             .range((from, Bound::Unbounded))
             .take_while(|((at, row), _)| *at == space && row.starts_with(prefix))
@@ -172,7 +170,7 @@ impl Store for MemoryStore {
     }
 
     fn apply(&self, writes: &[Write]) -> Result<(), StoreError> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         for write in writes {
             write_one(&mut state.visible, write);
         }
@@ -185,7 +183,7 @@ impl Store for MemoryStore {
     }
 
     fn sync(&self) -> Result<(), StoreError> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         for batch in std::mem::take(&mut state.unsynced) {
             state.make_last(&batch);
         }
@@ -193,7 +191,7 @@ impl Store for MemoryStore {
     }
 
     fn rows(&self, space: Space) -> u64 {
-        self.state().visible.keys().filter(|(at, _)| *at == space).count() as u64
+        self.state.lock().visible.keys().filter(|(at, _)| *at == space).count() as u64
     }
 
     fn disk_bytes(&self) -> u64 {
@@ -201,13 +199,13 @@ impl Store for MemoryStore {
     }
 
     fn room(&self) -> Option<Room> {
-        self.state().room
+        self.state.lock().room
     }
 
     fn reclaim(&self) {}
 
     fn snapshot(&self) -> Arc<dyn Snapshot> {
-        Arc::new(Copied(self.state().visible.clone()))
+        Arc::new(Copied(self.state.lock().visible.clone()))
     }
 }
 

@@ -2,12 +2,13 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
-    sync::{Arc, Mutex, MutexGuard},
+    sync::Arc,
 };
 
 use atoll_paxos::{Ballot, Home, Memory, Request as Wish};
 use atoll_wire::Failure;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use super::home::Decided;
@@ -61,7 +62,7 @@ pub(super) struct Waiting {
 impl Homes {
     /// Lets somebody wait. Whether nobody works on the key.
     pub(super) fn enter(&self, row: &Bytes, waiting: Waiting) -> bool {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let key = state.keys.entry(row.clone()).or_default();
         key.waiting.push(waiting);
         let begins = !std::mem::replace(&mut key.is_busy, true);
@@ -74,7 +75,7 @@ impl Homes {
 
     /// Who goes into the next round; nobody, if there is none.
     pub(super) fn next(&self, row: &Bytes) -> Vec<Waiting> {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let Some(key) = state.keys.get_mut(row) else { return Vec::new() };
         if key.waiting.is_empty() {
             state.rest(row);
@@ -86,54 +87,50 @@ impl Homes {
 
     /// Something of a key that is worked on.
     pub(super) fn with<T>(&self, row: &Bytes, look: impl FnOnce(&mut Key) -> T) -> T {
-        look(self.state().keys.get_mut(row).expect("it is worked on"))
+        look(self.0.lock().keys.get_mut(row).expect("it is worked on"))
     }
 
     /// An owner has promised more. If this node is the key's home its next ballot is above that.
     pub(super) fn outbid(&self, row: &Bytes, promised: Ballot) {
-        if let Some(key) = self.state().keys.get_mut(row) {
+        if let Some(key) = self.0.lock().keys.get_mut(row) {
             key.refused_by = key.refused_by.max(promised);
         }
     }
 
     /// What tells that no transaction holds a key any more. It is silent if the key is forgotten meanwhile.
     pub(super) fn freed(&self, row: &Bytes) -> Arc<Notify> {
-        self.state().keys.get(row).map_or_else(Arc::default, |key| key.freed.clone())
+        self.0.lock().keys.get(row).map_or_else(Arc::default, |key| key.freed.clone())
     }
 
     /// All keys of a transaction know that it was committed at this one.
     pub(super) fn finished(&self, row: &Bytes, transaction: u128) {
-        if let Some(key) = self.state().keys.get_mut(row) {
+        if let Some(key) = self.0.lock().keys.get_mut(row) {
             key.home.finished(transaction);
         }
     }
 
     /// Whether a key's next record may forget this transaction.
     pub(super) fn has_finished(&self, row: &Bytes, transaction: u128) -> bool {
-        self.state().keys.get(row).is_some_and(|key| key.home.has_finished(transaction))
+        self.0.lock().keys.get(row).is_some_and(|key| key.home.has_finished(transaction))
     }
 
     /// Somebody looks after a key that a transaction holds. `false`: somebody else does.
     pub(super) fn look_after(&self, row: &Bytes) -> bool {
-        self.state().looked_after.insert(row.clone())
+        self.0.lock().looked_after.insert(row.clone())
     }
 
     pub(super) fn looked_after(&self, row: &Bytes) {
-        self.state().looked_after.remove(row);
+        self.0.lock().looked_after.remove(row);
     }
 
     /// The same, also if the node was never the key's home.
     pub(super) fn begin_above(&self, row: &Bytes, promised: Ballot) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if !state.keys.contains_key(row) {
             state.rest(row);
         }
         drop(state);
         self.outbid(row, promised);
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no panic holds it")
     }
 }
 

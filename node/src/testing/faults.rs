@@ -12,7 +12,7 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
@@ -22,6 +22,7 @@ use atoll_transport::{
     small_file::{self, SETTINGS_BYTES_MAX},
 };
 use atoll_wire::{ErrorCode, Failure, FaultList, FaultsReport, FaultsRequest, Reply};
+use parking_lot::Mutex;
 
 use crate::{
     clock::{Clock, SkewedClock},
@@ -81,7 +82,7 @@ impl StandingFaults {
 
     /// What goes wrong.
     pub fn report(&self) -> FaultsReport {
-        let list = self.list.lock().expect("no panic holds it").clone();
+        let list = self.list.lock().clone();
         FaultsReport { list, wall_ms: self.clock.wall_ms() }
     }
 
@@ -124,7 +125,7 @@ impl StandingFaults {
         store.hold(so.hold);
         clock.set_ahead(so.clock_ahead_ms.unwrap_or(0));
         links.command(list.seed, &list.links); // which keeps their times by itself
-        *self.list.lock().expect("no panic holds it") = list;
+        *self.list.lock() = list;
     }
 }
 

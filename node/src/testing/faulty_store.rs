@@ -23,11 +23,13 @@ use std::{
     fmt,
     num::NonZeroU64,
     sync::{
-        Arc, Condvar, Mutex, OnceLock,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
+
+use parking_lot::{Condvar, Mutex};
 
 pub use atoll_wire::faults::Step;
 use bytes::Bytes;
@@ -91,33 +93,33 @@ impl Faults {
 
     /// So many bytes are free, whatever the file system says; `None`: what it says.
     pub fn pretend_free(&self, bytes: Option<u64>) {
-        *self.free_bytes.lock().expect("no panic holds it") = bytes;
+        *self.free_bytes.lock() = bytes;
     }
 
     /// Each sync takes so much longer; zero: as long as it takes.
     pub fn slow(&self, by: Duration) {
-        *self.slow.lock().expect("no panic holds it") = by;
+        *self.slow.lock() = by;
         self.slow_changed.notify_all();
     }
 
     /// Takes the time that a slow disk takes, or until it is another one.
     fn linger(&self) {
-        let slow = self.slow.lock().expect("no panic holds it");
+        let mut slow = self.slow.lock();
         let by = *slow;
         let same = |now: &mut Duration| *now == by;
         if !by.is_zero() {
-            drop(self.slow_changed.wait_timeout_while(slow, by, same).expect("no panic holds it"));
+            self.slow_changed.wait_while_for(&mut slow, same, by);
         }
     }
 
     /// These steps wait until told otherwise.
     pub fn hold(&self, steps: impl IntoIterator<Item = Step>) {
-        *self.held.lock().expect("no panic holds it") = steps.into_iter().collect();
+        *self.held.lock() = steps.into_iter().collect();
     }
 
     /// Whether a step waits.
     pub fn holds(&self, step: Step) -> bool {
-        self.held.lock().expect("no panic holds it").contains(&step)
+        self.held.lock().contains(&step)
     }
 
     /// Counts one more try of a deed, and fails it if that was commanded or the disk is broken.
@@ -201,7 +203,7 @@ impl Store for FaultyStore {
 
     fn room(&self) -> Option<Room> {
         let room = self.store.room()?;
-        let pretended = *self.faults.free_bytes.lock().expect("no panic holds it");
+        let pretended = *self.faults.free_bytes.lock();
         Some(Room { free_bytes: pretended.unwrap_or(room.free_bytes), ..room })
     }
 

@@ -17,13 +17,14 @@
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
     net::{IpAddr, Ipv6Addr},
-    sync::{Arc, Mutex, MutexGuard},
+    sync::Arc,
 };
 
 use atoll_wire::{
     Role, Roles,
     limits::{STATE_TAIL_BYTES_MAX, VALUE_BYTES_MAX},
 };
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, OwnedSemaphorePermit, Semaphore},
     task::AbortHandle,
@@ -257,7 +258,7 @@ impl Guests {
     /// A seat for one connection of whoever has this [`crate::Holder::id`].
     pub(crate) fn seat(self: &Arc<Self>, who: u128, roles: Roles) -> Result<Seat, Full> {
         let class = Class::of(roles);
-        let mut table = self.table();
+        let mut table = self.table.lock();
         let held = table.users.get(&who).map_or(0, |entry| entry.connections);
         if held >= CONNECTIONS_PER_USER_MAX {
             return Err(Full::User);
@@ -288,10 +289,6 @@ impl Guests {
             Class::Node => &self.nodes,
             Class::Client => &self.clients,
         }
-    }
-
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().expect("no panic holds it")
     }
 }
 
@@ -366,7 +363,7 @@ impl Seat {
 
 impl Drop for Seat {
     fn drop(&mut self) {
-        let mut table = self.guests.table();
+        let mut table = self.guests.table.lock();
         *table.of(self.class) -= 1;
         let entry = table.users.get_mut(&self.who).expect("seated");
         entry.connections -= 1;
@@ -397,7 +394,7 @@ impl Stock {
     }
 
     fn take(self: &Arc<Self>, bytes: usize) -> Option<Taken> {
-        let mut held = self.held.lock().expect("no panic holds it");
+        let mut held = self.held.lock();
         if bytes > self.most - *held {
             return None;
         }
@@ -412,7 +409,7 @@ impl Stock {
             let freed = self.freed.notified();
             tokio::pin!(freed);
             freed.as_mut().enable(); // from here on nothing is missed
-            if *self.held.lock().expect("no panic holds it") <= bytes {
+            if *self.held.lock() <= bytes {
                 return;
             }
             freed.await;
@@ -422,7 +419,7 @@ impl Stock {
 
 impl Drop for Taken {
     fn drop(&mut self) {
-        *self.stock.held.lock().expect("no panic holds it") -= self.bytes;
+        *self.stock.held.lock() -= self.bytes;
         self.stock.freed.notify_waiters();
     }
 }
@@ -518,7 +515,7 @@ mod tests {
         seats.pop();
         assert!(guests.seat(number(1), client()).is_ok());
         drop(seats);
-        let table = guests.table();
+        let table = guests.table.lock();
         assert_eq!((table.clients, table.nodes, table.users.len()), (0, 0, 0));
     }
 

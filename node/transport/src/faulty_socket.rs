@@ -11,10 +11,11 @@ use std::{
     io::{self, IoSliceMut},
     net::{IpAddr, SocketAddr},
     pin::Pin,
-    sync::{Arc, Mutex},
+    sync::Arc,
     task::{Context, Poll},
 };
 
+use parking_lot::Mutex;
 use quinn::{
     AsyncUdpSocket, UdpPoller,
     udp::{EcnCodepoint, RecvMeta, Transmit},
@@ -152,7 +153,7 @@ impl AsyncUdpSocket for FaultySocket {
 
 impl Waiting {
     fn push(&self, at_micros: u64, one: &Transmit<'_>) {
-        let mut queue = self.queue.lock().expect("no panic holds it");
+        let mut queue = self.queue.lock();
         if queue.datagrams.len() >= WAITING_MAX {
             return;
         }
@@ -176,7 +177,7 @@ impl Waiting {
 
     /// The next one, if its time has come; else when that will be, if there is one.
     fn pop(&self, now_micros: u64) -> Result<Datagram, Option<u64>> {
-        let mut queue = self.queue.lock().expect("no panic holds it");
+        let mut queue = self.queue.lock();
         match queue.datagrams.peek() {
             Some(Reverse(first)) if first.at_micros <= now_micros => {
                 Ok(queue.datagrams.pop().expect("was there").0)

@@ -7,9 +7,10 @@
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::{Arc, RwLock},
+    sync::Arc,
 };
 
+use parking_lot::RwLock;
 use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
     server::{ClientHello, ResolvesServerCert},
@@ -97,7 +98,7 @@ impl Https {
 
 impl Shown {
     fn pair(&self) -> Arc<CertifiedKey> {
-        self.pair.read().expect("no panic holds it").clone()
+        self.pair.read().clone()
     }
 
     /// Shows what the files hold, if it is good.
@@ -106,7 +107,7 @@ impl Shown {
         // equal certificates have equal keys
         if pair.cert != self.pair().cert {
             tracing::info!("certificate renewed");
-            *self.pair.write().expect("no panic holds it") = Arc::new(pair);
+            *self.pair.write() = Arc::new(pair);
         }
         Ok(())
     }

@@ -7,7 +7,7 @@
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::SystemTime,
@@ -18,6 +18,7 @@ use atoll_wire::{
     Access, BucketId, Envelope, Frame, Hello, Lane, PROTOCOL, Reply, Request, Role,
     frame::{Encoded, encode_request},
 };
+use parking_lot::Mutex;
 use tokio::{
     sync::{mpsc, oneshot},
     task::JoinHandle,
@@ -358,7 +359,7 @@ struct Table {
 
 impl Waiting {
     fn enter(self: &Arc<Self>, id: u64) -> Result<Wait, CallError> {
-        let mut table = self.0.lock().expect("no panic holds it");
+        let mut table = self.0.lock();
         if let Some(reason) = &table.ended {
             return Err(CallError::Down(reason.clone()));
         }
@@ -369,11 +370,11 @@ impl Waiting {
 
     /// Whether somebody waits for this reply.
     fn expects(&self, id: u64) -> bool {
-        self.0.lock().expect("no panic holds it").open.contains_key(&id)
+        self.0.lock().open.contains_key(&id)
     }
 
     fn answer(&self, frame: &Frame) {
-        let sender = self.0.lock().expect("no panic holds it").open.remove(&frame.id);
+        let sender = self.0.lock().open.remove(&frame.id);
         if let Some(sender) = sender {
             let answer = frame.reply().map_err(|e| CallError::Lost(e.to_string()));
             let _ = sender.send(answer); // whoever asked may have left
@@ -382,7 +383,7 @@ impl Waiting {
 
     fn end(&self, reason: &str) {
         let open = {
-            let mut table = self.0.lock().expect("no panic holds it");
+            let mut table = self.0.lock();
             if table.ended.is_some() {
                 return; // the first reason is the right one
             }
@@ -412,7 +413,7 @@ impl Wait {
 
 impl Drop for Wait {
     fn drop(&mut self) {
-        self.table.0.lock().expect("no panic holds it").open.remove(&self.id);
+        self.table.0.lock().open.remove(&self.id);
     }
 }
 
@@ -436,7 +437,7 @@ mod tests {
     }
 
     fn open(waiting: &Waiting) -> usize {
-        waiting.0.lock().unwrap().open.len()
+        waiting.0.lock().open.len()
     }
 
     /// Each reply finds its caller, in any order, and takes the entry with it.

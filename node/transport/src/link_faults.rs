@@ -11,15 +11,13 @@
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
-    sync::{
-        Mutex, MutexGuard,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
     time::{SystemTime, UNIX_EPOCH},
 };
 
 use atoll_ring::NodeId;
 use atoll_wire::faults::LinkFault;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 mod line;
@@ -64,7 +62,7 @@ impl LinkFaults {
         for fault in faults {
             rules.entry(fault.peer).or_default().push(fault.clone());
         }
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if (state.seed, &state.rules) == (seed, &rules) {
             return;
         }
@@ -78,7 +76,7 @@ impl LinkFaults {
 
     /// These are the members, and where they are.
     pub fn follow(&self, members: &[(NodeId, SocketAddr)]) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.members =
             members.iter().map(|(node, address)| (*node, canonical(*address))).collect();
         let State { members, lines, .. } = &mut *state;
@@ -103,7 +101,7 @@ impl LinkFaults {
     /// Whether anything may happen to datagrams to this address.
     pub(crate) fn touches(&self, to: SocketAddr) -> bool {
         self.any.load(Ordering::Acquire) && {
-            let state = self.state();
+            let state = self.state.lock();
             let line = state.lines.get(&canonical(to));
             line.is_some_and(|(_, line)| line.has_rules_at(wall_ms()))
         }
@@ -112,7 +110,7 @@ impl LinkFaults {
     /// What becomes of a datagram of so many bytes.
     pub(crate) fn fate(&self, to: SocketAddr, bytes: usize) -> Fate {
         let now = self.micros(Instant::now());
-        match self.state().lines.get_mut(&canonical(to)) {
+        match self.state.lock().lines.get_mut(&canonical(to)) {
             Some((_, line)) => line.fate(bytes, now, wall_ms()),
             None => Fate::Arrives { at_micros: now, twice: false },
         }
@@ -120,7 +118,11 @@ impl LinkFaults {
 
     /// Whether nothing arrives there at present, not even what is on its way.
     pub(crate) fn is_cut(&self, to: SocketAddr) -> bool {
-        self.state().lines.get(&canonical(to)).is_some_and(|(_, line)| line.is_cut_at(wall_ms()))
+        self.state
+            .lock()
+            .lines
+            .get(&canonical(to))
+            .is_some_and(|(_, line)| line.is_cut_at(wall_ms()))
     }
 
     /// The time of fates.
@@ -131,10 +133,6 @@ impl LinkFaults {
     /// When that is.
     pub(crate) fn moment(&self, micros: u64) -> Instant {
         self.began + std::time::Duration::from_micros(micros)
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no panic holds it")
     }
 }
 

@@ -12,7 +12,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     pin::Pin,
-    sync::{Arc, Mutex},
+    sync::Arc,
     task::{Context, Poll, Waker},
     time::Duration,
 };
@@ -23,6 +23,7 @@ use atoll_wire::{
     frame::{Encoded, encode_reply, encode_request},
 };
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 
 use crate::{Answer, Boxed, CallError, Caller, Handler, Holder, Transport, rng::SeededRng};
 
@@ -99,65 +100,65 @@ impl Network {
 
     /// A node appears, or takes the place of its former life.
     pub fn plug(&self, handler: Arc<dyn Handler>) {
-        self.state().nodes.insert(handler.node(), handler);
+        self.state.lock().nodes.insert(handler.node(), handler);
     }
 
     /// A node disappears: calls to it fail at once, as to a port nobody listens on, and what it was about to answer is
     /// never heard. What it was doing for a caller ends at its next step.
     pub fn unplug(&self, node: NodeId) {
-        self.state().nodes.remove(&node);
+        self.state.lock().nodes.remove(&node);
     }
 
     /// Messages from `from` to `to` vanish, until [`Network::mend`].
     pub fn cut(&self, from: NodeId, to: NodeId) {
-        self.state().cut.insert((from, to));
+        self.state.lock().cut.insert((from, to));
     }
 
     /// Messages from `from` to `to` arrive again.
     pub fn mend(&self, from: NodeId, to: NodeId) {
-        self.state().cut.remove(&(from, to));
+        self.state.lock().cut.remove(&(from, to));
     }
 
     /// No link is cut.
     pub fn mend_all(&self) {
-        self.state().cut.clear();
+        self.state.lock().cut.clear();
     }
 
     /// Messages from `from` to `to` take this long.
     pub fn slow(&self, from: NodeId, to: NodeId, delay: Duration) {
-        self.state().weather.entry((from, to)).or_default().delay = (delay, delay);
+        self.state.lock().weather.entry((from, to)).or_default().delay = (delay, delay);
     }
 
     /// What these nodes ask others for newer views vanishes, and nothing else does: they stay behind while everybody hears
     /// them.
     pub fn keep_behind(&self, nodes: BTreeSet<NodeId>) {
-        self.state().kept_behind = nodes;
+        self.state.lock().kept_behind = nodes;
     }
 
     /// What the link does to messages from now on.
     pub fn set_weather(&self, from: NodeId, to: NodeId, weather: Weather) {
-        self.state().weather.insert((from, to), weather);
+        self.state.lock().weather.insert((from, to), weather);
     }
 
     /// From now on this node writes its messages as another version would.
     pub fn set_dialect(&self, node: NodeId, dialect: Dialect) {
-        self.state().dialects.insert(node, dialect);
+        self.state.lock().dialects.insert(node, dialect);
     }
 
     /// Stops a node in the middle of whatever it does, until [`Network::wake`].
     pub fn pause(&self, node: NodeId) {
-        self.state().paused.entry(node).or_default();
+        self.state.lock().paused.entry(node).or_default();
     }
 
     /// A paused node goes on.
     pub fn wake(&self, node: NodeId) {
-        let waiting = self.state().paused.remove(&node).unwrap_or_default();
+        let waiting = self.state.lock().paused.remove(&node).unwrap_or_default();
         waiting.into_iter().for_each(Waker::wake);
     }
 
     /// What has been on the way so far.
     pub fn traffic(&self) -> Traffic {
-        self.state().traffic
+        self.state.lock().traffic
     }
 
     /// The door of one node.
@@ -165,19 +166,15 @@ impl Network {
         Arc::new(Port { network: self.clone(), me })
     }
 
-    fn state(&self) -> std::sync::MutexGuard<'_, State> {
-        self.state.lock().expect("no panic holds it")
-    }
-
     /// One way; `None` if the message vanishes. Whether a link is cut is judged when the message arrives.
     async fn travel(&self, from: NodeId, to: NodeId, frame: Encoded) -> Option<Bytes> {
         self.awake(from).await;
-        let delay = self.state().send(from, to)?;
+        let delay = self.state.lock().send(from, to)?;
         if !delay.is_zero() {
             tokio::time::sleep(delay).await;
         }
         self.awake(to).await;
-        if !self.state().arrives(from, to) {
+        if !self.state.lock().arrives(from, to) {
             return None;
         }
         let mut whole = BytesMut::with_capacity(frame[0].len() + frame[1].len());
@@ -188,7 +185,7 @@ impl Network {
 
     /// Waits while the node is paused.
     async fn awake(&self, node: NodeId) {
-        std::future::poll_fn(|context| match self.state().holds_up(node, context) {
+        std::future::poll_fn(|context| match self.state.lock().holds_up(node, context) {
             true => Poll::Pending,
             false => Poll::Ready(()),
         })
@@ -228,15 +225,15 @@ impl Network {
     }
 
     fn dialect(&self, node: NodeId) -> Dialect {
-        self.state().dialects.get(&node).copied().unwrap_or_default()
+        self.state.lock().dialects.get(&node).copied().unwrap_or_default()
     }
 
     fn handler(&self, node: NodeId) -> Option<Arc<dyn Handler>> {
-        self.state().nodes.get(&node).cloned()
+        self.state.lock().nodes.get(&node).cloned()
     }
 
     fn is_plugged(&self, node: NodeId, handler: &Arc<dyn Handler>) -> bool {
-        self.state().nodes.get(&node).is_some_and(|now| Arc::ptr_eq(now, handler))
+        self.state.lock().nodes.get(&node).is_some_and(|now| Arc::ptr_eq(now, handler))
     }
 }
 
@@ -302,7 +299,7 @@ impl Future for Gate {
         if !self.network.is_plugged(self.node, &self.handler) {
             return Poll::Ready(None);
         }
-        if self.network.state().holds_up(self.node, context) {
+        if self.network.state.lock().holds_up(self.node, context) {
             return Poll::Pending;
         }
         self.reply.as_mut().poll(context).map(Some)
@@ -373,10 +370,11 @@ impl Transport for Port {
             if network.handler(to).is_none() {
                 return Err(CallError::Down("nobody listens".into()));
             }
-            if matches!(request, Request::View(_)) && network.state().kept_behind.contains(&me) {
+            if matches!(request, Request::View(_)) && network.state.lock().kept_behind.contains(&me)
+            {
                 return std::future::pending().await; // silence, as if the question were lost
             }
-            if may_repeat(&envelope, &request) && network.state().doubles(me, to) {
+            if may_repeat(&envelope, &request) && network.state.lock().doubles(me, to) {
                 tokio::spawn(network.clone().round_trip(me, to, frame.clone()));
             }
             // a task of its own: whoever drops the call forgets the reply, not the request

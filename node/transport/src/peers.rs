@@ -13,12 +13,13 @@
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
-    sync::{Arc, Mutex, OnceLock, Weak},
+    sync::{Arc, OnceLock, Weak},
     time::{Duration, SystemTime},
 };
 
 use atoll_ring::{Epoch, NodeId};
 use atoll_wire::{Access, Envelope, Lane, Reply, Request, Role};
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
     task::JoinHandle,
@@ -105,7 +106,7 @@ impl Peers {
     /// Keeps up connections to exactly these.
     pub fn set(self: &Arc<Self>, peers: &[(NodeId, SocketAddr)]) {
         self.quic.follow(peers);
-        let mut slots = self.slots.lock().expect("no panic holds it");
+        let mut slots = self.slots.lock();
         slots.retain(|node, slot| {
             let stays = peers.contains(&(*node, slot.address));
             if !stays {
@@ -129,7 +130,7 @@ impl Peers {
 
     /// Ends all connections.
     pub fn close(&self) {
-        for (_, slot) in std::mem::take(&mut *self.slots.lock().expect("no panic holds it")) {
+        for (_, slot) in std::mem::take(&mut *self.slots.lock()) {
             slot.keeper.abort();
             if let Ok(link) = slot.link {
                 link.close(); // callers may still hold it
@@ -143,7 +144,7 @@ impl Peers {
     /// # Errors
     /// [`CallError::Down`] with the reason why there is none.
     pub fn link(&self, node: NodeId) -> Result<Arc<Link>, CallError> {
-        match self.slots.lock().expect("no panic holds it").get(&node) {
+        match self.slots.lock().get(&node) {
             Some(slot) => slot.link.clone().map_err(|e| CallError::Down(e.reason())),
             None => Err(CallError::Down("not a member".into())),
         }
@@ -151,7 +152,7 @@ impl Peers {
 
     /// Those of `nodes` that are connected, in their order.
     pub fn up(&self, nodes: &[NodeId]) -> Vec<NodeId> {
-        let slots = self.slots.lock().expect("no panic holds it");
+        let slots = self.slots.lock();
         let is_up = |node: &&NodeId| slots.get(node).is_some_and(|slot| slot.link.is_ok());
         nodes.iter().filter(is_up).copied().collect()
     }
@@ -173,7 +174,7 @@ impl Peers {
     }
 
     fn any_undecided(&self, nodes: &[NodeId]) -> bool {
-        let slots = self.slots.lock().expect("no panic holds it");
+        let slots = self.slots.lock();
         nodes
             .iter()
             .any(|node| matches!(slots.get(node), Some(Slot { link: Err(NoLink::NotYet), .. })))
@@ -182,7 +183,7 @@ impl Peers {
     /// Says how it stands with a node, and wakes who waits for that. A keeper that was aborted may still get here on another thread:
     /// `dial_now` tells whether the slot is its own.
     fn publish(&self, node: NodeId, dial_now: &Arc<Notify>, link: Result<Arc<Link>, NoLink>) {
-        if let Some(slot) = self.slots.lock().expect("no panic holds it").get_mut(&node)
+        if let Some(slot) = self.slots.lock().get_mut(&node)
             && Arc::ptr_eq(&slot.dial_now, dial_now)
         {
             slot.link = link;
@@ -211,7 +212,7 @@ impl Transport for Peers {
     }
 
     fn heard_from(&self, node: NodeId) {
-        if let Some(slot) = self.slots.lock().expect("no panic holds it").get(&node)
+        if let Some(slot) = self.slots.lock().get(&node)
             && slot.link.is_err()
         {
             slot.dial_now.notify_one();
@@ -220,7 +221,7 @@ impl Transport for Peers {
 
     fn meet(&self, node: NodeId, address: SocketAddr) {
         let Some(peers) = self.itself.upgrade() else { return };
-        let mut slots = self.slots.lock().expect("no panic holds it");
+        let mut slots = self.slots.lock();
         let strangers = slots.values().filter(|slot| slot.is_stranger).count();
         if strangers < STRANGERS_MAX && Some(node) != self.me {
             slots.entry(node).or_insert_with(|| peers.slot(node, address, true));

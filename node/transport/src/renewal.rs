@@ -8,13 +8,14 @@
 use std::{
     fmt,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::{Duration, SystemTime},
 };
 
 use atoll_ring::NodeId;
+use parking_lot::Mutex;
 
 use crate::{Identity, IdentityError, IdentityFiles, Quic};
 
@@ -50,7 +51,7 @@ impl CertificateState {
     /// What is wrong with the certificate in the files, which is the one that is shown or should take its place; empty =
     /// nothing.
     pub fn problem(&self) -> String {
-        self.problem.lock().expect("no panic holds it").clone()
+        self.problem.lock().clone()
     }
 
     fn set(&self, expires: SystemTime) {
@@ -61,7 +62,7 @@ impl CertificateState {
     }
 
     fn say(&self, problem: String) {
-        *self.problem.lock().expect("no panic holds it") = problem;
+        *self.problem.lock() = problem;
     }
 }
 

@@ -7,7 +7,7 @@
 //! go on: a peer whose requests pile up still gets its pings answered.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, OnceLock},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -18,6 +18,7 @@ use atoll_wire::{
     frame::{Encoded, Head, encode_reply},
     limits::TIMEOUT_MS_MAX,
 };
+use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch},
@@ -56,7 +57,7 @@ pub(crate) async fn accept(endpoint: quinn::Endpoint, handler: Arc<dyn Handler>)
     while let Some(incoming) = endpoint.accept().await {
         if endpoint.open_connections() >= OPEN_CONNECTIONS_MAX {
             incoming.ignore();
-        } else if door.handshakes().want_proof() && !incoming.remote_address_validated() {
+        } else if door.handshakes.lock().want_proof() && !incoming.remote_address_validated() {
             let _ = incoming.retry(); // errs only where the address is proven
         } else {
             door.open(incoming);
@@ -77,12 +78,12 @@ struct Door {
 
 impl Door {
     fn open(self: &Arc<Self>, incoming: quinn::Incoming) {
-        let mut handshakes = self.handshakes(); // held until the task is entered
+        let mut handshakes = self.handshakes.lock(); // held until the task is entered
         let number = handshakes.number(incoming.remote_address().ip());
         let door = self.clone();
         let task = tokio::spawn(async move {
             let handshake = tokio::time::timeout(GREETING_LIMIT, incoming.into_future()).await;
-            door.handshakes().leave(number);
+            door.handshakes.lock().leave(number);
             match handshake {
                 Ok(Ok(connection)) => door.greet(connection).await,
                 Ok(Err(error)) => tracing::debug!(%error, "a handshake failed"),
@@ -129,10 +130,6 @@ impl Door {
             in_work: Lane::ALL.map(|_| Arc::new(Semaphore::new(IN_WORK_MAX))),
         });
         guest.stay(validity, access).await;
-    }
-
-    fn handshakes(&self) -> MutexGuard<'_, Handshakes> {
-        self.handshakes.lock().expect("no panic holds it")
     }
 }
 

@@ -13,12 +13,13 @@
 
 use std::{
     net::SocketAddr,
-    sync::{Arc, RwLock},
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
 use atoll_ring::NodeId;
 use atoll_wire::{ALPN, Role};
+use parking_lot::RwLock;
 use quinn::Runtime as _;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -192,7 +193,7 @@ impl Quic {
             self.endpoint.set_server_config(Some(server));
         }
         let dials_as = DialsAs { config, expires: identity.expires() };
-        *self.dials_as.write().expect("no panic holds it") = dials_as;
+        *self.dials_as.write() = dials_as;
         Ok(())
     }
 
@@ -254,7 +255,7 @@ impl Quic {
             Expect::Node(node) => node_name(node),
         };
         let (config, expires) = {
-            let dials_as = self.dials_as.read().expect("no panic holds it");
+            let dials_as = self.dials_as.read();
             (dials_as.config.clone(), dials_as.expires)
         };
         let mut late = DialError::Silence;

@@ -1,7 +1,7 @@
 //! What is known of the cluster: the same documents as those of the command line.
 
 use std::{
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -15,6 +15,7 @@ use futures_util::{
     FutureExt as _,
     future::{BoxFuture, Shared},
 };
+use parking_lot::Mutex;
 
 use crate::http::{
     keys::document,
@@ -48,7 +49,7 @@ impl Asking {
     }
 
     fn answer(&self) -> Answer {
-        let mut last = self.last.lock().expect("no panic holds it");
+        let mut last = self.last.lock();
         if let Some((asked, answer)) = &*last
             && asked.elapsed() < FRESH
         {

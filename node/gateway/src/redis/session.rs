@@ -2,8 +2,10 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
+    sync::{Arc, atomic::Ordering::Relaxed},
 };
+
+use parking_lot::Mutex;
 
 use crate::tokens::Grant;
 use atoll_client::{Kind, Options, QuorumRequest};

@@ -10,13 +10,13 @@ pub(crate) mod strong;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, MutexGuard},
     time::{SystemTime, UNIX_EPOCH},
 };
 
 use atoll_client::{BucketId, Kind, Options, ReadReply};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use parking_lot::Mutex;
 
 use crate::redis::{
     Door,
@@ -79,7 +79,7 @@ impl<'a> Store<'a> {
     }
 
     async fn read(&self, key: &Bytes) -> Result<ReadReply> {
-        let written = self.history().written(self.bucket, key);
+        let written = self.history.lock().written(self.bucket, key);
         let read = match written {
             Some(written) => {
                 self.door.client.read_having_seen(key, &written.seen, &self.options).await
@@ -87,12 +87,8 @@ impl<'a> Store<'a> {
             None => self.door.client.read(key, &self.options).await,
         };
         let read = read.map_err(Error::of_read)?;
-        self.history().note_read(self.sequence, &read.receipt);
+        self.history.lock().note_read(self.sequence, &read.receipt);
         Ok(read)
-    }
-
-    fn history(&self) -> MutexGuard<'_, History> {
-        self.history.lock().expect("no panic holds it")
     }
 }
 

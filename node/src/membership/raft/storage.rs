@@ -21,7 +21,7 @@ use std::{
     collections::BTreeMap,
     fmt::Debug,
     ops::RangeBounds,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, Weak},
+    sync::{Arc, OnceLock, Weak},
 };
 
 use atoll_ring::{Entry as Passed, Epoch, Rejected, View};
@@ -32,6 +32,7 @@ use openraft::{
     RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageError, StorageIOError,
     storage::{LogFlushed, RaftLogStorage, RaftStateMachine},
 };
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{Group, Line, LogId, Member, RaftEntry, StoredMembership, Vote};
@@ -142,12 +143,8 @@ impl Kept {
 
     /// It has never voted, and knows no entry.
     pub(super) fn is_blank(&self) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         state.vote.is_none() && state.purged.is_none() && state.entries.is_empty()
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no panic holds it")
     }
 
     async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
@@ -229,7 +226,7 @@ impl RaftLogReader<Group> for LogStore {
         range: R,
     ) -> Result<Vec<RaftEntry>, StorageError<u64>> {
         // `BTreeMap::range` panics where the end lies before the start, which openraft asks for after the log was exchanged
-        let state = self.0.state();
+        let state = self.0.state.lock();
         let wanted = state.entries.iter().filter(|(index, _)| range.contains(*index));
         Ok(wanted.map(|(_, entry)| entry.clone()).collect())
     }
@@ -239,7 +236,7 @@ impl RaftLogStorage<Group> for LogStore {
     type LogReader = LogStore;
 
     async fn get_log_state(&mut self) -> Result<LogState<Group>, StorageError<u64>> {
-        let state = self.0.state();
+        let state = self.0.state.lock();
         let last = state.entries.values().next_back().map(|entry| entry.log_id);
         Ok(LogState { last_purged_log_id: state.purged, last_log_id: last.or(state.purged) })
     }
@@ -251,12 +248,12 @@ impl RaftLogStorage<Group> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError<u64>> {
         let written = self.0.write(vec![kept(VOTE, vote)]).await;
         written.map_err(|error| failed(ErrorSubject::Vote, ErrorVerb::Write, &error))?;
-        self.0.state().vote = Some(*vote);
+        self.0.state.lock().vote = Some(*vote);
         Ok(())
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError<u64>> {
-        Ok(self.0.state().vote)
+        Ok(self.0.state.lock().vote)
     }
 
     async fn append<I>(
@@ -270,7 +267,7 @@ impl RaftLogStorage<Group> for LogStore {
     {
         let mut writes = Vec::new();
         {
-            let mut state = self.0.state();
+            let mut state = self.0.state.lock();
             for entry in entries {
                 let index = entry.log_id.index;
                 let bytes = postcard::to_stdvec(&entry).expect("plain data");
@@ -291,7 +288,7 @@ impl RaftLogStorage<Group> for LogStore {
     }
 
     async fn truncate(&mut self, from: LogId) -> Result<(), StorageError<u64>> {
-        let gone = self.0.state().entries.split_off(&from.index);
+        let gone = self.0.state.lock().entries.split_off(&from.index);
         let writes = gone.into_keys().map(|index| removed(row_of(index))).collect();
         let written = self.0.write(writes).await;
         written.map_err(|error| failed(ErrorSubject::Logs, ErrorVerb::Delete, &error))
@@ -300,7 +297,7 @@ impl RaftLogStorage<Group> for LogStore {
     async fn purge(&mut self, upto: LogId) -> Result<(), StorageError<u64>> {
         let mut writes = vec![kept(PURGED, &upto)];
         {
-            let mut state = self.0.state();
+            let mut state = self.0.state.lock();
             let rest = state.entries.split_off(&(upto.index + 1));
             let gone = std::mem::replace(&mut state.entries, rest);
             state.purged = Some(upto);

@@ -7,7 +7,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
@@ -17,6 +17,7 @@ use atoll_wire::{
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use tokio::{sync::Semaphore, time::Instant};
 
 use crate::{cluster::Cluster, replica::LocalReplica, threads::Scope};
@@ -63,12 +64,12 @@ impl Default for Gossip {
 
 impl Gossip {
     fn was_asked(&self, bucket: BucketId, now: Instant) -> bool {
-        let asked = self.asked.lock().expect("no panic holds it");
+        let asked = self.asked.lock();
         asked.get(&bucket).is_some_and(|at| now < *at + ASK_AGAIN)
     }
 
     fn note_asked(&self, bucket: BucketId, now: Instant) {
-        let mut asked = self.asked.lock().expect("no panic holds it");
+        let mut asked = self.asked.lock();
         asked.insert(bucket, now);
         if asked.len() > ASKED_MAX {
             asked.retain(|_, at| now < *at + ASK_AGAIN);
@@ -111,14 +112,14 @@ pub(crate) fn heard(replica: &Arc<LocalReplica>, peer: NodeId, digest: u64) {
         return;
     }
     let gossip = &replica.buckets.gossip;
-    if !gossip.pulling.lock().expect("no panic holds it").insert(peer) {
+    if !gossip.pulling.lock().insert(peer) {
         return;
     }
     let pulls = replica.clone();
     replica.cluster.tasks.spawn(async move {
         pull(&pulls, peer, pulls.clock.now() + ANSWER_LIMIT).await;
         let gossip = &pulls.buckets.gossip;
-        gossip.pulling.lock().expect("no panic holds it").remove(&peer);
+        gossip.pulling.lock().remove(&peer);
     });
 }
 
@@ -217,7 +218,7 @@ mod tests {
         for number in 0..2 * ASKED_MAX {
             gossip.note_asked(bucket(number), begun + Duration::from_micros(number as u64));
         }
-        let asked = gossip.asked.lock().expect("no panic holds it");
+        let asked = gossip.asked.lock();
         assert_eq!(asked.len(), ASKED_MAX);
         assert!(asked.keys().all(|asked| *asked >= bucket(ASKED_MAX)));
     }

@@ -5,16 +5,14 @@
 //!   meta   rounds   u64   this node has promised no ballot of this round, or of a later one
 //! ```
 
-use std::sync::{
-    Mutex,
-    atomic::{AtomicU64, Ordering},
-};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use atoll_antientropy::{Actor, Context, ContextToken, Event, TokenError};
 use atoll_paxos::Ballot;
 use atoll_ring::Epoch;
 use atoll_wire::{BucketId, ErrorCode, Failure};
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use crate::{
     cluster::Cluster,
@@ -64,7 +62,7 @@ impl Steps {
     pub(crate) fn note_round(&self, disk: &Disk, ballot: Ballot) {
         let round = u64::from(ballot.round);
         // held until the note is queued: no promise of another partition may overtake it
-        let mut noted = self.rounds.lock().expect("no panic holds it");
+        let mut noted = self.rounds.lock();
         if *noted <= round {
             *noted = round + ROUNDS;
             disk.along(meta::write_number(Bytes::from_static(rows::ROUNDS), *noted));
@@ -73,7 +71,7 @@ impl Steps {
 
     /// At least what this node has promised of a key whose record is damaged.
     pub(crate) fn whatever_was_promised(&self, era: Epoch) -> Ballot {
-        let rounds = *self.rounds.lock().expect("no panic holds it");
+        let rounds = *self.rounds.lock();
         Ballot::after_round(era, u32::try_from(rounds).unwrap_or(u32::MAX))
     }
 

@@ -4,7 +4,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
@@ -12,6 +12,7 @@ use std::{
 
 use atoll_wire::{ErrorCode, Failure, Found};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
     time::Instant,
@@ -61,7 +62,7 @@ impl Watches {
     /// Something of a key was accepted here.
     pub(crate) fn accepted(&self, row: &Bytes) {
         if self.any.load(Ordering::Relaxed)
-            && let Some(watched) = self.keys().get(row)
+            && let Some(watched) = self.keys.lock().get(row)
         {
             watched.look.notify_one();
         }
@@ -69,7 +70,7 @@ impl Watches {
 
     /// The ring has changed: what an owner was told before, another one may be told from now on.
     pub(crate) fn look_at_all(&self) {
-        self.keys().values().for_each(|watched| watched.look.notify_one());
+        self.keys.lock().values().for_each(|watched| watched.look.notify_one());
     }
 
     /// Lets somebody wait, if there are not too many.
@@ -88,7 +89,7 @@ impl Watches {
         seen: u64,
         now: Instant,
     ) -> Result<(watch::Receiver<Shown>, Option<Arc<Notify>>), Failure> {
-        let mut keys = self.keys();
+        let mut keys = self.keys.lock();
         if let Some(watched) = keys.get(row) {
             // whoever comes is told what there is now, unless it comes back for what follows a recent look
             let is_back =
@@ -112,7 +113,7 @@ impl Watches {
 
     /// Whether somebody waits for a key. If not it is looked at no longer.
     pub(crate) fn is_wanted(&self, row: &Bytes) -> bool {
-        let mut keys = self.keys();
+        let mut keys = self.keys.lock();
         let is_wanted = keys.get(row).is_some_and(|watched| watched.shown.receiver_count() > 0);
         if !is_wanted {
             keys.remove(row);
@@ -123,7 +124,7 @@ impl Watches {
 
     /// Shows all who wait what there is, and gives to how many that is news.
     pub(crate) fn show(&self, row: &Bytes, found: Result<Found, Failure>, now: Instant) -> usize {
-        let mut keys = self.keys();
+        let mut keys = self.keys.lock();
         let Some(watched) = keys.get_mut(row) else { return 0 };
         watched.looked_at = now;
         let is_news = watched.shown.send_if_modified(|shown| {
@@ -143,11 +144,7 @@ impl Watches {
 
     /// Returns the notification that fires when a watched key changes.
     pub(crate) fn changed(&self, row: &Bytes) -> Arc<Notify> {
-        self.keys()[row].changed.clone()
-    }
-
-    fn keys(&self) -> MutexGuard<'_, BTreeMap<Bytes, Watched>> {
-        self.keys.lock().expect("no panic holds it")
+        self.keys.lock()[row].changed.clone()
     }
 }
 

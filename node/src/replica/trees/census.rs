@@ -56,7 +56,7 @@ impl Trees {
     /// The tombstones of one bucket, or of all.
     pub(crate) fn tombstones(&self, bucket: Option<BucketId>) -> Tombstones {
         let mut sum = Tombstones::default();
-        for (of, counts) in self.state().all().flat_map(|counted| &counted.census.tombstones) {
+        for (of, counts) in self.state.lock().all().flat_map(|counted| &counted.census.tombstones) {
             if bucket.is_none_or(|bucket| bucket == *of) {
                 sum.to_collect += counts.to_collect;
                 sum.permanent += counts.permanent;
@@ -68,24 +68,24 @@ impl Trees {
     /// How many trees of a partition have tombstones that can be collected.
     pub(crate) fn with_tombstones_to_collect(&self, partition: Partition) -> usize {
         let has_any = |census: &&mut Census| census.tombstones.values().any(|it| it.to_collect > 0);
-        self.state().censuses(partition).filter(has_any).count()
+        self.state.lock().censuses(partition).filter(has_any).count()
     }
 
     /// No value of the partition expires before this; `u64::MAX` if none does.
     pub(crate) fn next_expiry_ms(&self, partition: Partition) -> u64 {
-        let next = self.state().censuses(partition).filter_map(|it| it.next_expiry_ms).min();
+        let next = self.state.lock().censuses(partition).filter_map(|it| it.next_expiry_ms).min();
         next.unwrap_or(u64::MAX)
     }
 
     /// For whoever is about to go through all rows of a partition, and will [note](Trees::note_expiry) each expiry again.
     pub(crate) fn forget_expiries(&self, partition: Partition) {
-        self.state().censuses(partition).for_each(|census| census.next_expiry_ms = None);
+        self.state.lock().censuses(partition).for_each(|census| census.next_expiry_ms = None);
     }
 
     pub(crate) fn note_expiry(&self, row: &Bytes, end_ms: u64) {
         let Some(partition) = rows::partition_of_data(row) else { return };
         let note = |census: &mut Census| census.count(row, Lifetime::Expires(end_ms), 1);
-        self.state().censuses(partition).for_each(note);
+        self.state.lock().censuses(partition).for_each(note);
     }
 }
 

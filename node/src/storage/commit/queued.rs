@@ -24,7 +24,7 @@ impl Disk {
     ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
         // first what is queued: whatever the writer applies from now on is in both, and the same
         let queued: BTreeMap<Bytes, Option<Bytes>> = {
-            let ahead = self.shared.ahead.lock().expect("no panic holds it");
+            let ahead = self.shared.ahead.lock();
             let behind = |row: &Bytes| after.is_none_or(|after| row[..] > *after);
             ahead
                 .iter()

@@ -2,11 +2,7 @@
 //!
 //! While nobody looks on, no node is asked.
 
-use std::{
-    convert::Infallible,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use axum::{
     body::Body,
@@ -14,6 +10,7 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use futures_util::stream;
+use parking_lot::Mutex;
 use tokio::{
     sync::watch,
     time::{MissedTickBehavior, interval},
@@ -58,7 +55,7 @@ pub(crate) fn follow(door: Arc<Door>, headers: HeaderMap) -> Result<Response, Pr
 
 /// What is told from now on, and the last that was. The first who listens has the nodes asked.
 fn listen(door: &Arc<Door>) -> watch::Receiver<Arc<str>> {
-    let mut asks = door.live.asks.lock().expect("no panic holds it");
+    let mut asks = door.live.asks.lock();
     let mut heard = door.live.last.subscribe();
     if *asks {
         heard.mark_changed();
@@ -76,7 +73,7 @@ async fn ask(door: Arc<Door>) {
     loop {
         second.tick().await;
         let news = news(&door).await;
-        let mut asks = door.live.asks.lock().expect("no panic holds it");
+        let mut asks = door.live.asks.lock();
         if door.live.last.send(news.into()).is_err() {
             *asks = false;
             return;

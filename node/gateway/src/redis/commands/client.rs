@@ -124,7 +124,7 @@ pub(super) fn quit(session: &mut Session<'_>, _: &[Bytes]) -> Result<Reply> {
 /// Answers at once: each write has already waited for its `w` copies.
 pub(super) fn wait(session: &mut Session<'_>, args: &[Bytes]) -> Result<Reply> {
     args.iter().try_for_each(|number| integer::<u64>(number).map(drop))?;
-    Ok(session.history.get_mut().expect("no panic holds it").further_copies().into())
+    Ok(session.history.get_mut().further_copies().into())
 }
 
 /// `ATOLL.USE [choice...]`: the token's defaults, and these on top.
@@ -135,5 +135,5 @@ pub(super) fn choose(session: &mut Session<'_>, args: &[Bytes]) -> Result<Reply>
 }
 
 pub(super) fn receipt(session: &mut Session<'_>, _: &[Bytes]) -> Result<Reply> {
-    Ok(session.history.get_mut().expect("no panic holds it").receipt().map(Reply::text).into())
+    Ok(session.history.get_mut().receipt().map(Reply::text).into())
 }

@@ -70,7 +70,7 @@ impl Store<'_> {
     ///
     /// If somebody has changed the type or the key has expired since, the increment is hidden ([`layout`]) and goes with what hides it.
     async fn increment_blindly(&self, key: &Bytes, by: i64) -> Result<Option<i64>> {
-        let written = self.history().written(self.bucket, key);
+        let written = self.history.lock().written(self.bucket, key);
         let Some(Written { seen, blind_until: Some(until) }) = written else { return Ok(None) };
         if until <= Instant::now() || i32::try_from(by).is_err() {
             return Ok(None); // a large step is checked for overflow before it is made
@@ -130,7 +130,7 @@ impl Store<'_> {
 
         let is_plain = |after: &After| layout::is_plain_number(&after.reading);
         let blind_until = written.after.as_ref().is_some_and(is_plain).then(|| began + BLIND_FOR);
-        let mut history = self.history();
+        let mut history = self.history.lock();
         history.remember(self.bucket, key, Written { seen: written.seen().clone(), blind_until });
         history.note_write(self.sequence, &written.receipt);
         Ok(written.after)

@@ -100,7 +100,8 @@ impl Store<'_> {
             (Some((key, operation)), 1) => {
                 let options = Options { only_if: unchanged(key), ..self.options.clone() };
                 let written = self.door.client.change(key, operation, None, &options).await;
-                written.map(|written| self.history().note_write(self.sequence, &written.receipt))
+                written
+                    .map(|written| self.history.lock().note_write(self.sequence, &written.receipt))
             }
             (Some((first, _)), _) => {
                 let mut transaction = self.door.client.transaction();
@@ -116,7 +117,7 @@ impl Store<'_> {
                 transaction
                     .commit(&self.options)
                     .await
-                    .map(|_| self.history().note_copies(majority))
+                    .map(|_| self.history.lock().note_copies(majority))
             }
         };
         match outcome {
