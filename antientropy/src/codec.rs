@@ -53,14 +53,6 @@ pub enum DecodeError {
     /// A counter remembers a reset of more than was ever counted.
     #[error("a counter was reset beyond what it had")]
     Reset,
-    /// The state is of another kind than the reader expects.
-    #[error("kind {found:#04x} where {expected:#04x} was expected")]
-    Kind {
-        /// What the reader wanted.
-        expected: u8,
-        /// What the bytes say.
-        found: u8,
-    },
 }
 
 /// Appends a number, in its shortest form.

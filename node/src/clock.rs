@@ -23,6 +23,14 @@ pub trait Clock: Send + Sync {
     fn worked(&self) -> Duration;
 }
 
+/// Sleeps until `deadline`, or forever if there is none.
+pub(crate) async fn sleep_until(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => tokio::time::sleep_until(deadline).await,
+        None => std::future::pending().await,
+    }
+}
+
 /// The machine's clocks.
 pub struct SystemClock;
 

@@ -21,8 +21,11 @@ impl<'de> Deserialize<'de> for OwnerList {
     }
 }
 
-/// A list of at most `MOST` entries.
-pub(crate) fn list<'de, D: Deserializer<'de>, T: Deserialize<'de>, const MOST: usize>(
+/// Deserializes a list of at most `MOST` entries.
+///
+/// # Errors
+/// Fails at the first entry beyond the limit, or if an entry is invalid.
+pub fn list<'de, D: Deserializer<'de>, T: Deserialize<'de>, const MOST: usize>(
     deserializer: D,
 ) -> Result<Vec<T>, D::Error> {
     deserializer.deserialize_seq(List::<T>(MOST, PhantomData))

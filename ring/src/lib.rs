@@ -30,6 +30,7 @@ mod update;
 mod view;
 mod voters;
 
+pub use bounded::list as bounded_list;
 pub use change::{Command, Entry, INVITATIONS_MAX, VOTERS_MAX, Wish, ZONE_BYTES_MAX};
 pub use document::ViewError;
 pub use encoding::DecodeError;

@@ -33,11 +33,6 @@ impl Latencies {
         self.counts.iter().map(|(_, count)| count).sum()
     }
 
-    /// Pairs of a time in microseconds and how many took so long, ascending.
-    pub fn counts(&self) -> &[(u64, u64)] {
-        &self.counts
-    }
-
     /// The time that this share of the operations did not exceed, in microseconds; `None` of nothing.
     pub fn quantile(&self, share: f64) -> Option<u64> {
         let rank = ((self.total() as f64 * share).ceil() as u64).max(1);

@@ -118,7 +118,7 @@ pub async fn grant(args: GrantArgs, cluster: Option<&str>, format: Format) -> Re
         }
     }
     let access = registry.access();
-    let (who, known) = (args.who.as_str(), known(access));
+    let (who, known) = (args.who.as_str(), access.known());
     if !known.iter().any(|known| known == who)
         && let Some(other) = known.iter().find(|known| is_near(known, who))
     {
@@ -224,12 +224,6 @@ fn is_there(registry: &Registry, bucket: &BucketPattern) -> Result<()> {
     Err(Failed::refused(what).hint("make it first, or grant all that begin alike: shop-*"))
 }
 
-fn known(access: &Access) -> Vec<String> {
-    let mut known: Vec<String> = access.grants().map(|grant| grant.to.to_string()).collect();
-    known.dedup();
-    known
-}
-
 /// Whether two names differ by one letter.
 fn is_near(one: &str, other: &str) -> bool {
     let alike = |pairs: &mut dyn Iterator<Item = (char, char)>| {
@@ -251,7 +245,7 @@ pub async fn show(who: Option<Principal>, cluster: Option<&str>, format: Format)
     let shown: Vec<&Grant> = access.grants().filter(is_meant).collect();
     if let (Some(who), true) = (&who, shown.is_empty()) {
         let what =
-            format!("nothing was given to {who}; something was to {}", known(access).join(", "));
+            format!("nothing was given to {who}; something was to {}", access.known().join(", "));
         return Err(Failed::refused(what).hint(format!("what {EVERYBODY} has, {who} has too")));
     }
     let grants = shown.iter().map(|grant| match &grant.what {

@@ -273,11 +273,6 @@ impl BackupSet {
         &self.view
     }
 
-    /// Its folder.
-    pub fn folder(&self) -> &Path {
-        &self.folder
-    }
-
     /// What is said of a node; none if its rows are not in it.
     pub fn node(&self, node: NodeId) -> Option<&NodeOf> {
         self.manifest.nodes.iter().find(|one| one.node == node.to_string())

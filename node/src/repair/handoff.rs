@@ -14,6 +14,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::Instant;
 
 use crate::{
+    clock::sleep_until,
     cluster::Cluster,
     mutation::{self, Mutation},
     repair::Repair,
@@ -134,13 +135,6 @@ impl Refused {
             self.rows.clear();
             self.again_at = None;
         }
-    }
-}
-
-async fn sleep_until(deadline: Option<Instant>) {
-    match deadline {
-        Some(deadline) => tokio::time::sleep_until(deadline).await,
-        None => std::future::pending().await,
     }
 }
 

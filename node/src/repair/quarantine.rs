@@ -25,6 +25,7 @@ use futures_util::{
 use tokio::time::Instant;
 
 use crate::{
+    clock::sleep_until,
     replica::{self, LocalReplica},
     storage::{StoreError, rows},
 };
@@ -244,11 +245,4 @@ fn ask(replica: &Arc<LocalReplica>, owner: NodeId, bucket: BucketId, key: Bytes)
             Ok(_) | Err(_) => Answer::Silent,
         }
     })
-}
-
-async fn sleep_until(deadline: Option<Instant>) {
-    match deadline {
-        Some(deadline) => tokio::time::sleep_until(deadline).await,
-        None => std::future::pending().await,
-    }
 }

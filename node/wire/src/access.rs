@@ -375,7 +375,7 @@ impl Access {
     }
 
     /// Everybody who has something.
-    fn known(&self) -> Vec<String> {
+    pub fn known(&self) -> Vec<String> {
         let mut known: Vec<String> = self.grants().map(|grant| grant.to.to_string()).collect();
         known.dedup();
         known

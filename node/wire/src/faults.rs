@@ -32,13 +32,10 @@
 //! until it is taken out. Times are milliseconds since 1970 by the node's true clock, whatever a fault says of it, and the
 //! node keeps them by itself: a fault ends though nobody watches.
 
-use std::{fmt, marker::PhantomData};
+use std::fmt;
 
-use atoll_ring::NodeId;
-use serde::{
-    Deserialize, Deserializer, Serialize,
-    de::{Error as _, SeqAccess, Visitor},
-};
+use atoll_ring::{NodeId, bounded_list};
+use serde::{Deserialize, Serialize};
 
 use crate::limits::{
     FAULT_CLOCK_MS_MAX, FAULT_DELAY_MS_MAX, FAULT_LINKS_MAX, FAULT_NAME_BYTES_MAX,
@@ -59,10 +56,10 @@ pub struct FaultList {
     #[serde(default)]
     pub free_bytes_when: Option<When>,
     /// Where moves of partitions wait.
-    #[serde(default, deserialize_with = "at_most::<_, _, HOLD_MAX>")]
+    #[serde(default, deserialize_with = "bounded_list::<_, _, HOLD_MAX>")]
     pub hold: Vec<Step>,
     /// What happens to datagrams that this node sends to others.
-    #[serde(default, deserialize_with = "at_most::<_, _, FAULT_LINKS_MAX>")]
+    #[serde(default, deserialize_with = "bounded_list::<_, _, FAULT_LINKS_MAX>")]
     pub links: Vec<LinkFault>,
     /// What the disk does.
     #[serde(default)]
@@ -448,41 +445,6 @@ pub struct FaultsReport {
     pub list: FaultList,
     /// The time by which the node takes what is so now, milliseconds since 1970: its true clock.
     pub wall_ms: u64,
-}
-
-impl FaultsReport {
-    /// What is so now.
-    pub fn in_force(&self) -> InForce {
-        self.list.at(self.wall_ms)
-    }
-}
-
-/// A list of at most so many entries; reading stops there.
-fn at_most<'de, D: Deserializer<'de>, T: Deserialize<'de>, const MOST: usize>(
-    deserializer: D,
-) -> Result<Vec<T>, D::Error> {
-    struct AtMost<T>(usize, PhantomData<T>);
-
-    impl<'de, T: Deserialize<'de>> Visitor<'de> for AtMost<T> {
-        type Value = Vec<T>;
-
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            write!(f, "a list of at most {} entries", self.0)
-        }
-
-        fn visit_seq<A: SeqAccess<'de>>(self, mut entries: A) -> Result<Vec<T>, A::Error> {
-            let mut all = Vec::new();
-            while let Some(entry) = entries.next_element()? {
-                if all.len() == self.0 {
-                    return Err(A::Error::invalid_length(all.len() + 1, &self));
-                }
-                all.push(entry);
-            }
-            Ok(all)
-        }
-    }
-
-    deserializer.deserialize_seq(AtMost(MOST, PhantomData))
 }
 
 const MILLION: u32 = 1_000_000;

@@ -63,6 +63,11 @@ pub fn words(event: &Event) -> String {
     }
 }
 
+/// Formats a count with the singular or plural form of its noun.
+pub fn plural(number: u32, one: &str, more: &str) -> String {
+    format!("{number} {}", if number == 1 { one } else { more })
+}
+
 /// A time as people compare it.
 pub fn ms(time: Duration) -> String {
     if time < Duration::from_millis(10) {

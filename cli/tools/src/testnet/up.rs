@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::{
     UpArgs, launcher,
-    messages::{line, ms},
+    messages::{line, ms, plural},
     status,
 };
 use crate::{
@@ -84,9 +84,9 @@ fn headline(up: &Up) {
     println!(
         "\n\x1b[1mtestnet {} {deed}\x1b[0m: {}, {} of each key, {}, {} partitions\n",
         up.testnet.name(),
-        count(nodes, "node", "nodes"),
-        count(asked.replicas.into(), "copy", "copies"),
-        count(asked.zones, "zone", "zones"),
+        plural(nodes, "node", "nodes"),
+        plural(asked.replicas.into(), "copy", "copies"),
+        plural(asked.zones, "zone", "zones"),
         asked.partitions.count(),
     );
 }
@@ -123,10 +123,6 @@ fn rest_of_banner(up: &Up, url: Option<&str>, ephemeral: bool) {
         println!("\nStop it (its data is kept):");
         println!("  {atoll} testnet down {}", up.testnet.name());
     }
-}
-
-fn count(number: u32, one: &str, more: &str) -> String {
-    format!("{number} {}", if number == 1 { one } else { more })
 }
 
 /// What to type to run this program: `atoll` if the shell finds it, else its path, the shorter way.

@@ -13,7 +13,7 @@ use atoll_wire::FaultList;
 
 use crate::{
     exit::{Exit, Failed},
-    testnet::{fault::heal_all, launcher, up::Interrupt},
+    testnet::{fault::heal_all, launcher, messages::plural, up::Interrupt},
 };
 
 /// A testnet whose nodes are all ready.
@@ -235,8 +235,4 @@ async fn lent(home: &Home, name: &str, story: &Story) -> Result<Testnet, Failed>
         }
     }
     Ok(testnet)
-}
-
-fn plural(number: u32, one: &str, more: &str) -> String {
-    format!("{number} {}", if number == 1 { one } else { more })
 }
