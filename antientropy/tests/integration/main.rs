@@ -1,12 +1,19 @@
 //! Integration tests of causal contexts, CRDTs and Merkle trees.
 
 mod bytes;
+mod causal_part;
+mod context;
 mod cost;
+mod dot_note;
 mod floors;
+mod hybrid_clock;
+mod kind;
 mod kinds;
 mod laws;
+mod lease;
 mod limits;
 mod merkle;
+mod merkle_basics;
 mod oracle;
 mod orders;
 mod seal;

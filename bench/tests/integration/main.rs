@@ -1,8 +1,13 @@
 //! Integration tests. Those that generate load run it against the nodes in [`standin`].
 
 mod compare;
+mod compare_limit;
 mod crossing;
 mod example;
+mod format;
+mod model;
+mod model_advice;
+mod model_curve;
 mod page;
 mod parse;
 mod probes;
@@ -10,6 +15,8 @@ mod published;
 mod recorded;
 mod refused;
 mod report;
+mod report_fresh;
+mod report_latencies;
 mod run;
 mod standin;
 mod strong;

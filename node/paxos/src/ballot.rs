@@ -77,30 +77,3 @@ impl Stamp {
         Stamp { ballot: Ballot { era, round, node, start: long(16) }, step: long(24) }
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Whoever compares bytes comes to the same as whoever compares stamps.
-    #[test]
-    fn bytes_are_in_the_order_of_stamps() {
-        let ballot =
-            |era, round, node, start| Ballot { era: Epoch(era), round, node: NodeId(node), start };
-        let in_order = [
-            Stamp::default(),
-            Stamp { ballot: ballot(1, 1, 1, 900), step: 500 },
-            Stamp { ballot: ballot(1, 1, 2, 0), step: 3 },
-            Stamp { ballot: ballot(1, 1, 2, 0), step: 256 },
-            Stamp { ballot: ballot(1, 1, 2, 1), step: 1 },
-            Stamp { ballot: ballot(1, 256, 1, 0), step: 1 },
-            Stamp { ballot: Ballot::after_round(Epoch(1), 300), step: 1 },
-            Stamp { ballot: ballot(2, 1, 1, 0), step: 1 },
-        ];
-        assert!(in_order.is_sorted_by(|a, b| a < b));
-        assert!(in_order.map(Stamp::to_bytes).is_sorted_by(|a, b| a < b));
-        for stamp in in_order {
-            assert_eq!(Stamp::from_bytes(&stamp.to_bytes()), stamp);
-        }
-    }
-}

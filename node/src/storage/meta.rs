@@ -88,25 +88,3 @@ fn checksum(row: &[u8], value: &[u8]) -> [u8; 16] {
     hash.update(&(row.len() as u64).to_le_bytes()).update(row).update(value);
     *hash.finalize().as_bytes().first_chunk().expect("32 bytes")
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Every flipped bit is noticed, and so is every cut and another row's name.
-    #[test]
-    fn no_damage_goes_unnoticed() {
-        let row = Bytes::from_static(b"lease/1");
-        let sealed = write_number(row.clone(), 65_536).value.expect("a value");
-        assert_eq!(open_number(&row, &sealed), Ok(65_536));
-        for bit in 0..sealed.len() * 8 {
-            let mut bytes = sealed.to_vec();
-            bytes[bit / 8] ^= 1 << (bit % 8);
-            assert!(open(&row, &bytes.into()).is_err(), "bit {bit}");
-        }
-        for length in 0..sealed.len() {
-            assert!(open(&row, &sealed.slice(..length)).is_err(), "{length} bytes");
-        }
-        assert!(open(b"lease/2", &sealed).is_err());
-    }
-}

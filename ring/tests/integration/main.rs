@@ -1,12 +1,14 @@
 //! Integration tests of the ring: views, placement, quorums and changes of membership.
 
 mod changes;
+mod member;
 mod moves;
 mod placement;
 mod plan;
 mod quorum;
 mod rules;
 mod tally;
+mod token;
 mod tolerance;
 mod update;
 mod view;

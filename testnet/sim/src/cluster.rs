@@ -597,22 +597,3 @@ pub fn key_of(data_row: &Bytes) -> String {
     let key = rows::bucket_and_key(data_row).map(|(_, key)| key).unwrap_or_default();
     String::from_utf8_lossy(&key).into_owned()
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Seed 669: the leader's disk broke while it took over what had just been agreed on. It was back before anybody else
-    /// could be elected, led on with its old view, and nobody ever learned of the change: the ring never came to rest. Real
-    /// logs know no such leader.
-    #[test]
-    fn whoever_ends_leads_no_longer() {
-        let mut cluster = Cluster::new(3, HintLimits::default(), &mut SeededRng::of_seed(1));
-        let (leader, other) = (NodeId(1), NodeId(2));
-        cluster.lead(leader);
-        cluster.end(other);
-        assert_eq!(cluster.log.leader(), Some(leader));
-        cluster.crash(leader, 0);
-        assert_eq!(cluster.log.leader(), None);
-    }
-}

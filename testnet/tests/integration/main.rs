@@ -2,3 +2,7 @@
 
 mod faults;
 mod start;
+mod story_expect;
+mod story_parse;
+mod story_shipped;
+mod story_values;

@@ -1,5 +1,8 @@
 //! Randomized histories of one register, of locks and of transactions.
 
+mod ballot;
 mod histories;
+mod home;
 mod locks;
+mod majority;
 mod transactions;

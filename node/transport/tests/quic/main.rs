@@ -18,3 +18,4 @@ mod renewal;
 mod restart;
 mod revocation;
 mod roles;
+mod small_file;

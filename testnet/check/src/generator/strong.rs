@@ -101,19 +101,3 @@ pub fn number(value: &[u8]) -> i64 {
     let text = std::str::from_utf8(value).ok();
     text.and_then(|text| text.parse().ok()).expect("clients write numbers")
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Whatever is put is read as the same number.
-    #[test]
-    fn numbers_come_back() {
-        for op in (1..50).chain([i64::MAX]) {
-            let Some(Operation::Put { value, .. }) = change(op, Wish::Put(If::Always)) else {
-                panic!("a put is a put")
-            };
-            assert_eq!(number(&value), op);
-        }
-    }
-}

@@ -3,6 +3,7 @@
 //! `model` plays a tiny cluster that keeps its promises; `tampering` breaks one of them in what it recorded; `promises` has
 //! the smallest such history for each; `sessions` has those of sessions; `linear` counts steps; `window` is what is shown around what they find.
 
+mod generator_strong;
 mod kinds;
 mod linear;
 mod model;
@@ -13,6 +14,7 @@ mod strong;
 mod tampering;
 mod transactions;
 mod window;
+mod written;
 
 use atoll_check::{Event, Judge, Promise, Verdict};
 

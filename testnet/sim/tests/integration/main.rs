@@ -7,7 +7,10 @@ mod bucket;
 #[expect(dead_code, reason = "shared with the tests of the node, which use more of it")]
 mod cluster;
 mod collection;
+mod durable_copies;
+mod kv679;
 mod moving;
 mod same_seed;
 mod short_paths;
+mod simulated_cluster;
 mod strong;

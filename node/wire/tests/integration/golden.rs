@@ -5,7 +5,7 @@
 //! part (CONTRIBUTING.md). For a **new** message, write its file once and commit it:
 //!
 //! ```text
-//! ATOLL_BLESS=1 cargo test -p atoll-wire --test golden
+//! ATOLL_BLESS=1 cargo test -p atoll-wire --test integration golden::
 //! ```
 //!
 //! Every field has a value of its own, so that two fields that change places show.

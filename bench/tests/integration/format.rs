@@ -1,0 +1,34 @@
+//! Tests of `bench/src/format.rs`.
+
+use atoll_bench::format::{
+    fresh_percent, grouped, grouped_rate, milliseconds, percent, sparkline, time,
+};
+
+#[test]
+fn figures_are_readable() {
+    for (number, expected) in [(0, "0"), (999, "999"), (1000, "1,000"), (1_234_567, "1,234,567")] {
+        assert_eq!(grouped(number), expected);
+    }
+    assert_eq!([0.05, 9.876, 12.34, 1234.5].map(milliseconds), ["0.05", "9.88", "12.3", "1,235"]);
+    assert_eq!([0.0, 0.000_012, 0.0123].map(percent), ["0", "0.0012", "1.23"]);
+    assert_eq!([12.34, 8123.4].map(grouped_rate), ["12.3", "8,123"]);
+    assert_eq!([0, 178, 1778, 17_783].map(time), ["0", "178 µs", "1.8 ms", "18 ms"]);
+    assert_eq!([1_000_000, 100_000_000].map(time), ["1.0 s", "100 s"]);
+    let shares = [(4, 1), (10, 10), (1_000_000, 999_999), (100_000_000, 99_999_999)];
+    let said = shares.map(|(reads, fresh)| fresh_percent(reads, fresh));
+    assert_eq!(said, ["25.00", "100.00", "99.9999", "99.9999"]);
+}
+
+/// From zero to the highest; nothing at all is a flat line, and what is unknown a gap.
+#[test]
+fn a_sparkline_begins_at_zero() {
+    let check = |values: &[f64], expected| {
+        let values: Vec<_> =
+            values.iter().map(|value| value.is_finite().then_some(*value)).collect();
+        assert_eq!(sparkline(&values), expected);
+    };
+    check(&[100.0, 99.0, 50.0, 1.0, 0.0], "██▄▁▁");
+    check(&[0.0, 0.0], "▁▁");
+    check(&[8.0, f64::NAN, 4.0], "█ ▄");
+    check(&[], "");
+}

@@ -1,0 +1,21 @@
+//! Tests of `node/src/storage/meta.rs`.
+
+use atoll_node::storage::meta::{open, open_number, write_number};
+use bytes::Bytes;
+
+/// Every flipped bit is noticed, and so is every cut and another row's name.
+#[test]
+fn no_damage_goes_unnoticed() {
+    let row = Bytes::from_static(b"lease/1");
+    let sealed = write_number(row.clone(), 65_536).value.expect("a value");
+    assert_eq!(open_number(&row, &sealed), Ok(65_536));
+    for bit in 0..sealed.len() * 8 {
+        let mut bytes = sealed.to_vec();
+        bytes[bit / 8] ^= 1 << (bit % 8);
+        assert!(open(&row, &bytes.into()).is_err(), "bit {bit}");
+    }
+    for length in 0..sealed.len() {
+        assert!(open(&row, &sealed.slice(..length)).is_err(), "{length} bytes");
+    }
+    assert!(open(b"lease/2", &sealed).is_err());
+}

@@ -1,0 +1,73 @@
+//! Tests of `node/wire/src/failure.rs`.
+
+use atoll_wire::ErrorCode;
+
+/// Numbers are distinct, survive the way there and back, and never move; a new one is a new line.
+#[test]
+fn numbers_never_change_their_meaning() {
+    let mut seen = std::collections::BTreeSet::new();
+    for code in ErrorCode::ALL {
+        assert!(seen.insert(code.number()), "{code:?} shares its number");
+        assert_eq!(ErrorCode::from(code.number()), *code);
+    }
+    let all: Vec<(u16, &str)> =
+        ErrorCode::ALL.iter().map(|code| (code.number(), code.word())).collect();
+    let frozen = [
+        (1, "bad quorum"),
+        (2, "key length"),
+        (3, "value too large"),
+        (4, "context malformed"),
+        (5, "context of another key"),
+        (6, "context of another cluster"),
+        (7, "context needed"),
+        (8, "unknown bucket"),
+        (9, "not permitted"),
+        (10, "malformed"),
+        (11, "other cluster"),
+        (12, "too many siblings"),
+        (13, "ring change refused"),
+        (14, "removed from the ring"),
+        (15, "wrong kind"),
+        (18, "bad operation"),
+        (19, "too many elements"),
+        (20, "too many sessions"),
+        (21, "counter overflow"),
+        (22, "a maximum is never taken back"),
+        (23, "nothing there"),
+        (24, "bad page"),
+        (25, "faults not allowed"),
+        (26, "bad faults"),
+        (27, "bad grant"),
+        (30, "bad bucket"),
+        (31, "bucket exists"),
+        (32, "bucket dropped"),
+        (33, "too many buckets"),
+        (34, "condition not met"),
+        (36, "token too old"),
+        (37, "transaction aborted"),
+        (38, "not a number"),
+        (100, "write quorum not met"),
+        (101, "read quorum not met"),
+        (102, "no owner reachable"),
+        (103, "deadline passed"),
+        (104, "overloaded"),
+        (105, "stale view"),
+        (106, "hint store full"),
+        (107, "starting"),
+        (108, "ring frozen"),
+        (109, "session not satisfied"),
+        (110, "outcome forgotten"),
+        (200, "corrupt"),
+        (201, "read-only"),
+        (202, "stopping"),
+        (204, "clock off"),
+        (203, "internal error"),
+    ];
+    assert_eq!(all, frozen);
+}
+
+/// A number of a later version is an error we cannot name, never another error.
+#[test]
+fn an_unknown_number_is_internal() {
+    assert_eq!(ErrorCode::from(9999), ErrorCode::Internal);
+}

@@ -1,0 +1,11 @@
+//! Tests of the public API, with one module per subject.
+
+mod bucket;
+mod bucket_properties;
+mod explain;
+mod failure;
+mod frames;
+mod golden;
+mod receipt;
+mod role;
+mod trace;
