@@ -40,6 +40,7 @@ use atoll_client::{
     bucket::{Creation, Properties},
 };
 use atoll_ring::QuorumError;
+use futures_util::future::LocalBoxFuture;
 use rand::{SeedableRng as _, rngs::SmallRng};
 use tokio::{
     sync::oneshot,
@@ -89,6 +90,40 @@ pub async fn run(
 /// # Errors
 /// See [`RunError`].
 pub async fn run_with_faults(
+    run: &Run,
+    profile: &Profile,
+    stop: impl Future<Output = ()>,
+    faults: &[Fault],
+    mut hands: impl AsyncFnMut(usize, Edge) -> Result<(), String>,
+) -> Result<Report, RunError> {
+    run_boxed(run, profile, Box::pin(stop), faults, &mut hands).await
+}
+
+/// The callback of [`run_with_faults`] as a trait object.
+trait FaultInjector {
+    fn inject(&mut self, fault: usize, edge: Edge) -> LocalBoxFuture<'_, Result<(), String>>;
+}
+
+impl<F: AsyncFnMut(usize, Edge) -> Result<(), String>> FaultInjector for F {
+    fn inject(&mut self, fault: usize, edge: Edge) -> LocalBoxFuture<'_, Result<(), String>> {
+        Box::pin(self(fault, edge))
+    }
+}
+
+/// Neither generic nor `async`, so that the load generator is compiled in this crate, which is
+/// optimized, and not in the caller's.
+fn run_boxed<'a>(
+    run: &'a Run,
+    profile: &'a Profile,
+    stop: LocalBoxFuture<'a, ()>,
+    faults: &'a [Fault],
+    injector: &'a mut dyn FaultInjector,
+) -> LocalBoxFuture<'a, Result<Report, RunError>> {
+    let inject = async move |fault, edge| injector.inject(fault, edge).await;
+    Box::pin(connect_and_run(run, profile, stop, faults, inject))
+}
+
+async fn connect_and_run(
     run: &Run,
     profile: &Profile,
     stop: impl Future<Output = ()>,

@@ -26,6 +26,7 @@ use std::{
 
 use atoll_check::Op;
 use atoll_client::{Client, ContextToken, NodeId, Profile};
+use futures_util::future::LocalBoxFuture;
 use rand::{SeedableRng as _, rngs::SmallRng};
 use tokio::{
     sync::{mpsc::UnboundedReceiver, oneshot},
@@ -139,7 +140,15 @@ impl TortureLoad {
     ///
     /// # Errors
     /// The history cannot be written on.
-    pub async fn run(
+    pub fn run(
+        self,
+        notes: UnboundedReceiver<Note>,
+        stop: LocalBoxFuture<'_, ()>,
+    ) -> LocalBoxFuture<'_, Result<TortureReport, RunError>> {
+        Box::pin(self.run_until(notes, stop)) // compiled here, with this crate's optimization
+    }
+
+    async fn run_until(
         self,
         mut notes: UnboundedReceiver<Note>,
         stop: impl Future<Output = ()>,

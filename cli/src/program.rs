@@ -123,7 +123,7 @@ fn exec_with(name: &str, configure: impl FnOnce(&mut Command) -> &mut Command) -
             Failed::new(Exit::Other, format!("cannot run {}: {error}", path.display()))
         }
         Err(error) => Failed::new(Exit::Other, format!("cannot run this command: {error}"))
-            .hint(format!("`cargo build --release` builds {name}; install it beside atoll")),
+            .hint(format!("`testnet/build` builds {name}; install it beside atoll")),
     }
 }
 

@@ -172,18 +172,21 @@ async fn serve(args: Args, cluster: Option<&str>, format: Format) -> Result<()> 
     if let Some(listener) = http {
         let door =
             atoll_gateway::http::Door::new(client.clone(), tokens.clone(), args.host, tls.clone());
-        doors.push(
-            atoll_gateway::http::serve(door.map_err(unusable)?, listener, stop.clone())
-                .boxed_local(),
-        );
+        doors.push(atoll_gateway::http::serve(
+            door.map_err(unusable)?,
+            listener,
+            stop.clone().boxed(),
+        ));
     }
     if let Some(listener) = redis {
         let tokens = Tokens::of(tokens.clone()).map_err(unusable)?;
         let door = atoll_gateway::redis::Door::new(client.clone(), tokens, args.databases).await;
-        doors.push(
-            atoll_gateway::redis::serve(door.map_err(unanswered)?, listener, tls, stop)
-                .boxed_local(),
-        );
+        doors.push(atoll_gateway::redis::serve(
+            door.map_err(unanswered)?,
+            listener,
+            tls,
+            stop.boxed(),
+        ));
     }
     let urls: Vec<String> = url.iter().chain(&redis_url).cloned().collect();
     let document =

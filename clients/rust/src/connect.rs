@@ -8,6 +8,7 @@ use atoll_wire::{
     BucketId, BucketsQuery, Envelope, Lane, Reply, Request, Role, ViewQuery, bucket::Registry,
 };
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use tokio::{task::JoinSet, time::Instant};
 
@@ -54,7 +55,7 @@ impl Client {
     /// See [`ConnectError`]. Seeds are dialled one soon after the other, so a cluster that is down is reported a little after
     /// [`atoll_transport::tls::DIAL_LIMIT`]. A node that answers and is busy is waited for, for `CROWD_PATIENCE`.
     pub async fn connect(profile: &Profile) -> Result<Self, ConnectError> {
-        Self::connect_as(profile, None).await
+        Self::connect_boxed(profile, None).await
     }
 
     /// The same with the certificate of a node. So a host that shall become a node speaks with the cluster before its node
@@ -63,7 +64,16 @@ impl Client {
     /// # Errors
     /// As [`Client::connect`].
     pub async fn connect_for_node(profile: &Profile, node: NodeId) -> Result<Self, ConnectError> {
-        Self::connect_as(profile, Some(node)).await
+        Self::connect_boxed(profile, Some(node)).await
+    }
+
+    /// Not `async`, so that the background tasks of the connections are compiled once, in this
+    /// crate, instead of in every caller at the caller's optimization level.
+    fn connect_boxed(
+        profile: &Profile,
+        node: Option<NodeId>,
+    ) -> BoxFuture<'_, Result<Self, ConnectError>> {
+        Box::pin(Self::connect_as(profile, node))
     }
 
     async fn connect_as(

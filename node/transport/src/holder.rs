@@ -58,7 +58,7 @@ impl Holder {
         let name = subject.strip_prefix(SUBJECT).unwrap_or(subject);
         let serial = parsed.raw_serial();
         let number = serial.iter().fold(0u128, |number, byte| number << 8 | u128::from(*byte));
-        // certificates of earlier versions have a longer number, and say a whole second
+        // A certificate that another tool signed has no time in its serial number.
         let signed_ms = match serial.len() == SERIAL_BYTES {
             true => number >> RANDOM_BITS,
             false => {

@@ -316,7 +316,7 @@ impl Ground {
         let (stop, stopped) = oneshot::channel();
         let load = async {
             let until = async { drop(stopped.await) };
-            load.run(noted, until).await.map_err(bench::failed)
+            load.run(noted, Box::pin(until)).await.map_err(bench::failed)
         };
         let faults = self.break_and_heal(&plan, args.length, interrupts, notes, stop);
         let (load, ran) = tokio::try_join!(load, faults)?;

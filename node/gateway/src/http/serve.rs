@@ -9,8 +9,8 @@
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
-use crate::listener::{Socket, accept};
 use axum::Router;
+use futures_util::future::BoxFuture;
 use hyper::server::conn::http1;
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
@@ -18,7 +18,10 @@ use hyper_util::{
 };
 use tokio::{net::TcpListener, sync::watch};
 
-use crate::http::Door;
+use crate::{
+    http::Door,
+    listener::{Socket, accept},
+};
 
 /// Longest head of a request: a key of 1 KiB is three times as long when it is escaped, and a context may have 8 KiB.
 const HEAD_BYTES_MAX: usize = 32 << 10;
@@ -31,11 +34,16 @@ const FULL: &[u8] =
     b"HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
 
 /// Answers requests until `stop`. Then it takes no new ones, ends streams of events, and gives the others a moment.
-pub async fn serve(door: Arc<Door>, listener: TcpListener, stop: impl Future<Output = ()>) {
+///
+/// The futures are boxed so that the gateway is compiled in this crate, which is optimized, and not
+/// in the caller's.
+pub fn serve(door: Arc<Door>, listener: TcpListener, stop: BoxFuture<'_, ()>) -> BoxFuture<'_, ()> {
     let router = door.clone().router();
     let closing = door.closing.subscribe();
     let serve = move |socket| connection(socket, router, closing);
-    accept(listener, door.https.clone(), FULL, &door.closing, stop, serve).await;
+    Box::pin(
+        async move { accept(listener, door.https.clone(), FULL, &door.closing, stop, serve).await },
+    )
 }
 
 /// One connection, from its first request to its last.

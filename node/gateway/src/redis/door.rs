@@ -5,15 +5,19 @@ use std::{
     time::Instant,
 };
 
-use crate::{listener::accept, tokens::Tokens};
 use atoll_client::{
     Client, Kind, Options, RequestError,
     bucket::{Creation, Properties, Unresolved},
 };
 use atoll_transport::Https;
+use futures_util::future::BoxFuture;
 use tokio::{net::TcpListener, sync::watch};
 
-use crate::redis::{budget::Budget, connection, error::Error, store::strong::Latches};
+use crate::{
+    listener::accept,
+    redis::{budget::Budget, connection, error::Error, store::strong::Latches},
+    tokens::Tokens,
+};
 
 /// The bucket that is database 0 unless the operator names others. It is created if it is missing.
 pub const DEFAULT_DATABASE: &str = "redis";
@@ -76,18 +80,21 @@ impl Door {
 }
 
 /// Answers commands until `stop`. Commands that have begun by then are answered.
-pub async fn serve(
+///
+/// The futures are boxed so that the gateway is compiled in this crate, which is optimized, and not
+/// in the caller's.
+pub fn serve(
     door: Arc<Door>,
     listener: TcpListener,
     tls: Option<Https>,
-    stop: impl Future<Output = ()>,
-) {
+    stop: BoxFuture<'_, ()>,
+) -> BoxFuture<'_, ()> {
     let shared = door.clone();
     let serve = move |socket| async move {
         let _ = connection::serve(&shared, socket).await; // a broken socket concerns only its client
     };
     let full = b"-ERR max number of clients reached\r\n";
-    accept(listener, tls, full, &door.closing, stop, serve).await;
+    Box::pin(async move { accept(listener, tls, full, &door.closing, stop, serve).await })
 }
 
 async fn open_database(client: &Client, name: &str) -> Result<Kind, RequestError> {
