@@ -1,8 +1,5 @@
 # Functions shared by .ci/run, .ci/full and .ci/soak. Sourced from the repository root.
 
-# Incremental compilation only slows down a build that starts from nothing.
-[ -d target ] || export CARGO_INCREMENTAL=0
-
 durations=()
 selected=("$@")
 
