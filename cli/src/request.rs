@@ -223,6 +223,9 @@ pub fn cannot_connect(error: &ConnectError, profile: Option<&Profile>) -> Failed
                 (_, Some((profile, ending))) if ending.is_over() => {
                     failed.hint(ending.for_caller(profile))
                 }
+                (Obstacle::Version, _) => failed.hint(
+                    "use the same version as the nodes; replace a testnet with `atoll testnet down --remove` and `up`",
+                ),
                 (Obstacle::Crowd, _) => failed.hint("the nodes run and are busy: the same again"),
                 (Obstacle::Refusal, _) => failed.hint("somebody is there: atoll testnet status"),
                 (Obstacle::Silence, _) => {
@@ -255,6 +258,7 @@ mod tests {
         };
         check(Obstacle::Silence, "atoll testnet ls");
         check(Obstacle::Refusal, "somebody is there");
+        check(Obstacle::Version, "same version");
         check(Obstacle::Crowd, "busy");
         check(Obstacle::Clock, "the clock of this machine says 20");
         check(Obstacle::Revocation, "another certificate");

@@ -261,9 +261,10 @@ fn cannot_join(error: &ConnectError) -> Failed {
     }
     let failed = cannot_connect(error, None);
     let hint = match error {
-        ConnectError::Unreachable { obstacle: Obstacle::Clock | Obstacle::Crowd, .. } => {
-            failed.hint
-        }
+        ConnectError::Unreachable {
+            obstacle: Obstacle::Clock | Obstacle::Crowd | Obstacle::Version,
+            ..
+        } => failed.hint,
         _ => Some(ELSEWHERE.to_owned()), // it is no testnet
     };
     Failed { what: format!("{}\n  nothing was changed", failed.what), hint, ..failed }

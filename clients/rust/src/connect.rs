@@ -241,6 +241,7 @@ fn obstacle(error: &DialError) -> Obstacle {
     match error {
         DialError::Silence => Obstacle::Silence,
         DialError::Busy => Obstacle::Crowd,
+        DialError::Version => Obstacle::Version,
         DialError::Clock => Obstacle::Clock,
         DialError::Revoked => Obstacle::Revocation,
         DialError::Address(_) | DialError::Handshake(_) | DialError::Refused(_) => {

@@ -40,6 +40,8 @@ pub enum Obstacle {
     Silence,
     /// Somebody answers, and does not let us in.
     Refusal,
+    /// The nodes run a version whose protocol this client does not support.
+    Version,
     /// Somebody answers, and has too much to do to let us in.
     Crowd,
     /// The nodes' certificates are good at another time than our clock shows.

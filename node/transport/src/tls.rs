@@ -77,6 +77,9 @@ pub enum DialError {
     /// The cluster takes our certificate no longer.
     #[error("the certificate was revoked")]
     Revoked,
+    /// The two sides have no protocol version in common.
+    #[error("it runs an incompatible version of Atoll")]
+    Version,
     /// The handshake failed.
     #[error("{0}")]
     Handshake(String),
@@ -285,7 +288,14 @@ impl Quic {
 fn failed_handshake(error: quinn::ConnectionError) -> DialError {
     /// TLS has one word for "expired" and "not valid yet".
     const CERTIFICATE_EXPIRED: u8 = 45;
+    /// The peer does not accept our ALPN identifier (RFC 7301, section 3.2).
+    const NO_APPLICATION_PROTOCOL: u8 = 120;
     match error {
+        quinn::ConnectionError::ConnectionClosed(close)
+            if close.error_code == quinn::TransportErrorCode::crypto(NO_APPLICATION_PROTOCOL) =>
+        {
+            DialError::Version
+        }
         quinn::ConnectionError::TransportError(own)
             if own.code == quinn::TransportErrorCode::crypto(CERTIFICATE_EXPIRED) =>
         {
