@@ -79,6 +79,10 @@ pub fn failed_start(error: &StartError) -> Failed {
             Some(12) => Exit::Removed,
             Some(_) | None => Exit::Other,
         },
+        StartError::Format(_) => {
+            let hint = "to discard this testnet and its data: atoll testnet down --remove";
+            return Failed::unchanged(error).hint(hint);
+        }
         StartError::NoMembers { .. } => {
             return Failed::new(Exit::Removed, error.to_string()).hint("atoll testnet add");
         }

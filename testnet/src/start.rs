@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use atoll_node::storage::directory::{Directory, DirectoryError};
 use atoll_ring::NodeId;
 use rustix::process::Signal;
 use tokio::{
@@ -36,7 +37,9 @@ use crate::{
 /// What nodes are started with, and how long they may take.
 #[derive(Clone, Debug)]
 pub struct Launcher {
-    /// The program, called as `PROGRAM node run --config FILE [--first-start] [ARGUMENTS]`.
+    /// The server, called as `SERVER run --config FILE [--first-start] [ARGUMENTS]`.
+    pub server: PathBuf,
+    /// The `atoll` executable, which runs the gateway and the commands of a scenario.
     pub program: PathBuf,
     /// What is added to the command line of each node. Only for this start: another `up` or `start` knows nothing of it.
     /// Of a testnet that allows faults each node is told so without this.
@@ -90,6 +93,9 @@ pub enum StartError {
         /// Who was to be started.
         nodes: Vec<NodeId>,
     },
+    /// A data directory was written by another version.
+    #[error(transparent)]
+    Format(#[from] DirectoryError),
     /// Nobody can be asked.
     #[error(transparent)]
     Probe(#[from] ProbeError),
@@ -113,6 +119,7 @@ impl StartError {
             | StartError::Exited { node, .. }
             | StartError::Silent { node, .. } => Some(*node),
             StartError::NoMembers { .. }
+            | StartError::Format(_)
             | StartError::Probe(_)
             | StartError::Open(_)
             | StartError::File(_)
@@ -128,6 +135,7 @@ impl StartError {
             | StartError::Silent { last_lines, log, .. } => Some((last_lines, log)),
             StartError::Spawn { .. }
             | StartError::NoMembers { .. }
+            | StartError::Format(_)
             | StartError::Probe(_)
             | StartError::Open(_)
             | StartError::File(_)
@@ -177,12 +185,13 @@ pub async fn start(
 const THREADS: &str = "ATOLL_THREADS";
 
 impl Launcher {
-    /// Starts nodes with the `atoll` executable that is installed beside the running one.
+    /// Starts nodes with the executables that are installed beside the running one.
     ///
     /// # Errors
     /// The executable cannot be found.
     pub fn current() -> io::Result<Launcher> {
         Ok(Launcher {
+            server: atoll_cli::program::locate("atolld")?,
             program: atoll_cli::program::locate("atoll")?,
             node_arguments: Vec::new(),
             ready_limit: Duration::from_secs(20),
@@ -202,8 +211,8 @@ impl Launcher {
 
     /// Starts the process of a node.
     pub(crate) fn spawn(&self, testnet: &Testnet, node: &Node) -> Result<Starting, StartError> {
-        let mut command = Command::new(&self.program);
-        command.args(["node", "run", "--config"]).arg(node.config());
+        let mut command = Command::new(&self.server);
+        command.args(["run", "--config"]).arg(node.config());
         if node.is_first_start() {
             command.arg("--first-start");
         }
@@ -290,6 +299,7 @@ pub(crate) async fn start_all(
     started: &mut Vec<Node>,
     hear: Hear<'_>,
 ) -> Result<usize, StartError> {
+    check_formats(testnet)?;
     let probe = Probe::open(testnet)?;
     let limit = launcher.ready_limit;
     let mut waits = JoinSet::new();
@@ -343,6 +353,12 @@ pub(crate) async fn start_all(
     }
     probe.until_they_hear_each_other(&running, HEARD_LIMIT).await;
     Ok(changed)
+}
+
+/// Fails if any node has data of another format. Starting only the nodes that have no data yet
+/// would leave a testnet that no version can run.
+pub(crate) fn check_formats(testnet: &Testnet) -> Result<(), StartError> {
+    Ok(testnet.nodes().iter().try_for_each(|node| Directory::check_format(&node.data()))?)
 }
 
 /// What came of waiting for a node.

@@ -20,7 +20,7 @@ use crate::{
     ports::{self, NoPorts},
     smoke_check::{Greeting, greet},
     spec::{FILE, Spec, SpecError, Wish},
-    start::{Launcher, StartError, start_all},
+    start::{Launcher, StartError, check_formats, start_all},
     stop,
     testnet::{Lock, OpenError, Testnet},
 };
@@ -109,6 +109,7 @@ pub async fn up(
     hear: Hear<'_>,
 ) -> Result<Up, UpError> {
     let (mut testnet, lock, is_new) = find_or_make(home, wish, hear).await?;
+    check_formats(&testnet)?;
     let runs = !is_new && testnet.runs()?;
     if wish.allow_faults && !testnet.spec().allow_faults {
         if runs {

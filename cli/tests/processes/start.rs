@@ -105,6 +105,23 @@ fn old_data_directory_is_refused_and_left_untouched() {
     assert_refused(&[&run, &restore, &set_aside], "a fjall store");
 }
 
+/// `up` used to issue new certificates first, and `start` gave a node without data the new format.
+#[test]
+fn testnet_with_an_old_data_directory_is_refused_as_a_whole() {
+    let testnet = Testnet::up_with_partitions(2, 24_050, 16);
+    testnet.ok(&["testnet", "stop", "--all"]);
+    edit(&testnet.folder().join("n1/data/identity"), "format = 5", "format = 4");
+    fs::remove_dir_all(testnet.folder().join("n2/data")).expect("writable");
+    let nodes = || ["n1", "n2"].map(|node| snapshot(&testnet.folder().join(node)));
+    let before = nodes();
+    for command in [&["testnet", "up"][..], &["testnet", "start", "n2"]] {
+        let ran = testnet.run(command);
+        assert_eq!(ran.code, 2, "{ran:?}");
+        assert!(ran.stderr.contains("data format 4") && ran.stderr.contains("--remove"), "{ran:?}");
+        assert!(nodes() == before, "{command:?} modified a node");
+    }
+}
+
 /// A journal without its tail opens without a word; our mark outside it tells. A single node has nobody to ask what is
 /// missing, and says what can be done.
 #[test]

@@ -58,7 +58,8 @@ fn launcher(program: &str) -> Launcher {
         _ => Duration::from_secs(20),
     };
     Launcher {
-        program: Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/programs").join(program),
+        program: "atoll".into(),
+        server: Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/programs").join(program),
         node_arguments: Vec::new(),
         ready_limit,
         stop_limit: Duration::from_secs(5),
