@@ -453,7 +453,7 @@ fn what_next(cluster: &Cluster, folder: &Path, expires: &str) -> String {
     format!(
         "
 Next:
-  1. Copy this program and each folder to its host, so that only the node's user can read the folder:
+  1. Copy atolld, atoll and each folder to its host, so that only the node's user can read the folder:
        ssh {ip} mkdir -p /etc/atoll
        scp -rp {folder} {ip}:/etc/atoll/
   2. Start the node there. With --first-start this once, later without it:

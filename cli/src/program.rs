@@ -17,6 +17,7 @@ use std::{
 };
 
 use clap::{CommandFactory as _, FromArgMatches as _, Subcommand, parser::ValueSource};
+use rustix::fs::{Access, access};
 
 use crate::{
     Cli,
@@ -95,7 +96,8 @@ pub fn locate(name: &str) -> io::Result<PathBuf> {
     let in_path = env::split_paths(&path).filter(|entry| entry.is_absolute());
     let mut candidates =
         [directory.to_owned()].into_iter().chain(in_path).map(|dir| dir.join(name));
-    candidates.find(|file| file.is_file()).ok_or_else(|| {
+    let is_executable = |file: &PathBuf| file.is_file() && access(file, Access::EXEC_OK).is_ok();
+    candidates.find(is_executable).ok_or_else(|| {
         let what = format!("{name} is not installed in {} or in PATH", directory.display());
         io::Error::new(io::ErrorKind::NotFound, what)
     })

@@ -253,7 +253,7 @@ impl Run {
                 "needs 2 to 10 accounts per transfer"
             }
             Requests::Transfers { .. } if !self.keys.is_multiple_of(GROUP) => {
-                "needs a multiple of ten keys"
+                "needs a multiple of ten keys (--keys)"
             }
             Requests::Transfers { .. } if !self.preload => "does not support --no-preload",
             _ => return Ok(()),

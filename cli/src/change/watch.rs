@@ -86,6 +86,12 @@ pub struct Line {
     said: Option<Instant>,
 }
 
+impl Default for Line {
+    fn default() -> Line {
+        Line::new()
+    }
+}
+
 impl Line {
     /// Nothing was said yet.
     pub fn new() -> Line {

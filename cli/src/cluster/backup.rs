@@ -281,8 +281,7 @@ impl From<SetError> for Failed {
             "the folder that `atoll cluster backup` has named; if that was interrupted, an earlier backup",
         ),
         SetError::Damaged { .. } => failed.hint("another copy of this backup, or an earlier one"),
-        SetError::Format { .. } => failed.hint("restore it with the program that wrote it"),
-        SetError::Io { .. } => failed,
+        SetError::Format { .. } | SetError::Io { .. } => failed,
     }
     }
 }

@@ -17,6 +17,7 @@ fn other_executables_are_found_in_path_or_reported_as_missing() {
     let directory = tempfile::tempdir_in(built).expect("a directory");
     let alone = directory.path();
     fs::hard_link(atoll, alone.join("atoll")).expect("the same file system");
+    fs::write(alone.join("atoll-tools"), "not executable").expect("writable");
 
     for (arguments, executable, from_executable) in [
         (&["-o", "json", "testnet", "up", "--help"][..], "atoll-tools", "Usage: atoll testnet up"),

@@ -75,7 +75,10 @@ async fn run(cli: Cli<Command>) -> exit::Result<()> {
 
 /// Returns the command tree of `atoll` with the subcommands and options of the tools filled in.
 fn all_commands() -> clap::Command {
+    let group = |command: clap::Command| command.subcommand_required(true);
     atoll_cli::definition()
+        .mut_subcommand("testnet", group)
+        .mut_subcommand("bench", group)
         .mut_subcommand("testnet", TestnetCommand::augment_subcommands)
         .mut_subcommand("bench", BenchCommand::augment_subcommands)
         .mut_subcommand("tune", tune::Args::augment_args)

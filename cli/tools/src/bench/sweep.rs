@@ -126,6 +126,10 @@ impl SweepArgs {
             ..Run::default()
         };
         let work = self.workload.apply(base)?;
+        if matches!(work.requests, atoll_bench::Requests::Transfers { .. }) {
+            let what = "cannot sweep transfers: they use a strong bucket, which has no R and W";
+            return Err(Failed::refused(what).hint("atoll bench run --workload transfers --rate N"));
+        }
         let counts = |counts: Option<Counts>| counts.map_or_else(Vec::new, |Counts(all)| all);
         let (n, r, w) = (counts(self.n), counts(self.r), counts(self.w));
         let mut rates = self.rates;
