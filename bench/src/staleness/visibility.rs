@@ -57,6 +57,12 @@ const FIRST_BOUND_US: f64 = 100.0;
 /// From 100 µs to 100 s; above it is one bucket.
 const DECADES: u32 = 6;
 
+impl Default for Visibility {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl Visibility {
     /// No reads yet.
     pub fn new() -> Visibility {

@@ -36,7 +36,7 @@ pub enum BenchCommand {
     Show(show::ShowArgs),
     /// Run a workload at increasing rates, to choose n, r and w or to test overload
     #[command(after_help = sweep::HELP)]
-    Sweep(sweep::SweepArgs),
+    Sweep(Box<sweep::SweepArgs>),
     /// Compare two saved reports, or list the figures of several
     #[command(after_help = diff::HELP)]
     Diff(diff::DiffArgs),
@@ -54,7 +54,7 @@ pub async fn run(
     match command {
         BenchCommand::Run(args) => run::run(*args, cluster, format).boxed_local().await,
         BenchCommand::Show(args) => show::show(&args, format),
-        BenchCommand::Sweep(args) => sweep::sweep(args, cluster, format).boxed_local().await,
+        BenchCommand::Sweep(args) => sweep::sweep(*args, cluster, format).boxed_local().await,
         BenchCommand::Diff(args) => diff::diff(&args, format),
         BenchCommand::Model(args) => model::model(&args, cluster, format).boxed_local().await,
     }

@@ -438,3 +438,21 @@ fn transport_config() -> quinn::TransportConfig {
         .datagram_receive_buffer_size(None);
     config
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejected_alpn_is_reported_as_a_version_mismatch() {
+        let closed_with = |alert| {
+            failed_handshake(quinn::ConnectionError::ConnectionClosed(quinn::ConnectionClose {
+                error_code: quinn::TransportErrorCode::crypto(alert),
+                frame_type: None,
+                reason: bytes::Bytes::new(),
+            }))
+        };
+        assert!(matches!(closed_with(120), DialError::Version));
+        assert!(matches!(closed_with(42), DialError::Handshake(_))); // bad_certificate
+    }
+}

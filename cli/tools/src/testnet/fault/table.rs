@@ -260,7 +260,7 @@ pub fn healed(testnet: &Testnet, told: &[Standing], all: bool, format: Format) {
             eprintln!(
                 "  {}",
                 if all {
-                    "nothing was broken"
+                    "no link, disk or clock fault was active"
                 } else {
                     "no link was broken; disks, clocks and certificates: heal --all"
                 }
