@@ -81,7 +81,7 @@ pub fn failed_start(error: &StartError) -> Failed {
         },
         StartError::Format(_) => {
             let hint = "to discard this testnet and its data: atoll testnet down --remove";
-            return Failed::unchanged(error).hint(hint);
+            return Failed::refused(error).hint(hint);
         }
         StartError::NoMembers { .. } => {
             return Failed::new(Exit::Removed, error.to_string()).hint("atoll testnet add");
