@@ -2,8 +2,8 @@
 //!
 //! The credentials lie in a folder that is made once; then it gives out and renews certificates, and talks to no node: what is
 //! made is copied to its host by whoever runs the cluster ([`atoll_pki::cluster`] says what the folder holds). The
-//! members change while the cluster runs: [`token`] and [`join`] let nodes in, the wishes in [`crate::change::change_request`] move
-//! data and let nodes go, [`recover`] is for the day on which most voters are lost. [`backup`] and [`restore`] are for the
+//! members change while the cluster runs: `token` and `join` let nodes in, the wishes in [`crate::change::change_request`] move
+//! data and let nodes go, `recover` is for the day on which most voters are lost. `backup` and [`restore`] are for the
 //! day on which a disk is, or all of them.
 
 use std::{

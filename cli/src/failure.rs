@@ -1,7 +1,7 @@
 //! A request that has failed, as people hear of it: what happened, who answered, what is stored where, what to do next.
 //!
 //! The text of a failure comes from the node that refused, with its numbers. Where that text itself says what to do (a rule
-//! and how to keep it) nothing is added; otherwise [`advice`] knows. The table at the end goes over every code.
+//! and how to keep it) nothing is added; otherwise `advice` knows. The table at the end goes over every code.
 
 use atoll_client::{Effect, ErrorCode, Failure, NodeId, Outcome, Receipt, RequestError};
 use atoll_transport::peers::NOT_YET;

@@ -5,7 +5,7 @@
 //!
 //! Each command has a file of its own that reads like its help: what it takes, what it does, what it prints. What they
 //! share is in [`request`] (which cluster, with which choices), [`receipt`] (who answered), [`failure`] (what one has left
-//! behind, and what to do), [`steps`] (what a traced request did), [`output`] (table, JSON, plain), [`stdio`] (what becomes
+//! behind, and what to do), `steps` (what a traced request did), [`output`] (table, JSON, plain), [`stdio`] (what becomes
 //! of it on its way) and [`exit`] (what the numbers mean). What `-o json` prints is made by the
 //! crate `atoll-output`, which the HTTP door uses, too.
 

@@ -1,7 +1,7 @@
 //! Who answered, and what the answer stands for: the same words after every request.
 //!
 //! One line below what was printed, or with `-v` one line per replica; what a failure has left behind is in
-//! [`crate::failure`], the steps of a traced request are in [`crate::steps`].
+//! [`crate::failure`], the steps of a traced request are in `steps`.
 
 use std::collections::BTreeMap;
 

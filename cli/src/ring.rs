@@ -1,6 +1,6 @@
 //! `atoll ring`: who owns what, what moves, and changes in two steps.
 //!
-//! [`plan`] writes a plan and commits it later, [`moves`] shows how far a change is and stops it, [`history`] what the ring
+//! [`plan`] writes a plan and commits it later, `moves` shows how far a change is and stops it, `history` what the ring
 //! has gone through.
 
 use std::sync::Arc;
