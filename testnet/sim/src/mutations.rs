@@ -22,9 +22,6 @@ const MORE_SEEDS: std::ops::RangeInclusive<u64> = 301..=400;
 /// And for the rarest ones.
 const RAREST_SEEDS: std::ops::RangeInclusive<u64> = 431..=480;
 
-/// For a bug that one seed in some hundred meets.
-const RARE_SEEDS: std::ops::RangeInclusive<u64> = 541..=560;
-
 /// For bugs that one seed in some hundred meets, with the faults that suit them.
 const MANY_SEEDS: std::ops::RangeInclusive<u64> = 1..=800;
 
@@ -233,8 +230,10 @@ pub fn look_for(mutation: Mutation, jobs: usize) -> io::Result<Option<String>> {
     let mut command = Command::new(env::current_exe()?);
     command.args(["--mutation", word(mutation), "--jobs", &jobs.to_string(), "--until-broken"]);
     let seeds = match mutation {
-        Mutation::TrustOldNotes => RARE_SEEDS,
-        Mutation::KeepOutline | Mutation::EmptyIsTruth | Mutation::ReadUnfinished => MORE_SEEDS,
+        Mutation::KeepOutline
+        | Mutation::EmptyIsTruth
+        | Mutation::ReadUnfinished
+        | Mutation::CountJoining => MORE_SEEDS,
         Mutation::IgnoreOwnPromise | Mutation::VoteAsBefore => MANY_SEEDS,
         Mutation::EnterEmpty => RAREST_SEEDS,
         _ => SEEDS,
