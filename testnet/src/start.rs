@@ -54,7 +54,7 @@ pub struct Launcher {
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// Its process could not be started.
-    #[error("{node} could not be started: {source}")]
+    #[error("{node} could not be started: cannot run atolld: {source}")]
     Spawn {
         /// Which node.
         node: NodeId,
@@ -188,10 +188,11 @@ impl Launcher {
     /// Starts nodes with the executables that are installed beside the running one.
     ///
     /// # Errors
-    /// The executable cannot be found.
+    /// `atoll` cannot be found.
     pub fn current() -> io::Result<Launcher> {
         Ok(Launcher {
-            server: atoll_cli::program::locate("atolld")?,
+            // Stopping nodes must work without the server. Starting one reports that it is missing.
+            server: atoll_cli::program::locate("atolld").unwrap_or_else(|_| "atolld".into()),
             program: atoll_cli::program::locate("atoll")?,
             node_arguments: Vec::new(),
             ready_limit: Duration::from_secs(20),

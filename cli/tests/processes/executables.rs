@@ -36,3 +36,25 @@ fn other_executables_are_found_in_path_or_reported_as_missing() {
     let (code, script) = run_alone(alone, alone, &["completions", "fish"]);
     assert!(code == Some(0) && script.contains("-l blind"), "{script}");
 }
+
+/// Commands that only stop nodes used to fail, too, when the server was not installed.
+#[test]
+fn only_starting_nodes_needs_the_server() {
+    let built = Path::new(env!("CARGO_BIN_EXE_atoll")).parent().expect("a directory");
+    let directory = tempfile::tempdir_in(built).expect("a directory");
+    let installed = directory.path();
+    for name in ["atoll", "atoll-tools"] {
+        fs::hard_link(built.join(name), installed.join(name)).expect("the same file system");
+    }
+    let testnet = |arguments: &[&str]| {
+        let mut command = Command::new(installed.join("atoll"));
+        command.env_clear().env("PATH", installed).env("ATOLL_HOME", installed.join("home"));
+        command.arg("testnet").args(arguments).output().expect("atoll starts")
+    };
+
+    let up = testnet(&["up", "--nodes", "1", "--replicas", "1", "--base-port", "24070"]);
+    assert!(!up.status.success(), "{up:?}");
+    assert!(String::from_utf8_lossy(&up.stderr).contains("atolld"), "{up:?}");
+    let down = testnet(&["down", "--all", "--remove"]);
+    assert!(down.status.success(), "{down:?}");
+}
