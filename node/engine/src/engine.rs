@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    hash::{BuildHasher as _, Hasher as _, RandomState},
     ops::{Bound, Range},
     sync::{
         Arc, OnceLock,
@@ -273,7 +272,7 @@ impl Core {
             }
             None => {
                 let at = Position { segment: 1, offset: 0, batch: 0 };
-                let salt = RandomState::new().build_hasher().finish();
+                let salt = folder.random_salt();
                 let first = Manifest { salt, replay_from: at, ..Manifest::default() };
                 first.write(&*folder)?;
                 first

@@ -1,8 +1,15 @@
 //! What the engine asks of a file system.
 //!
-//! [`Directory`] is a real one. Tests have one in memory that loses, after a crash, whatever was not synced.
+//! [`Directory`] is a real one. [`MemoryFs`](crate::MemoryFs) simulates crashes and corruption.
 
-use std::{fs, io, os::unix::fs::FileExt as _, path::PathBuf, sync::Arc};
+use std::{
+    fs,
+    hash::{BuildHasher as _, Hasher as _, RandomState},
+    io,
+    os::unix::fs::FileExt as _,
+    path::PathBuf,
+    sync::Arc,
+};
 
 /// A folder that belongs to one engine.
 pub trait Folder: Send + Sync {
@@ -41,6 +48,12 @@ pub trait Folder: Send + Sync {
     /// # Errors
     /// The system's.
     fn sync(&self) -> io::Result<()>;
+
+    /// Returns the checksum salt for a new store. It must be unpredictable, so that a stored value
+    /// cannot imitate a WAL record.
+    fn random_salt(&self) -> u64 {
+        RandomState::new().build_hasher().finish()
+    }
 }
 
 /// An open file. Bytes are read and written at places, so threads can share it.

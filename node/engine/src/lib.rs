@@ -48,6 +48,7 @@ mod key;
 mod log;
 mod maintenance;
 mod manifest;
+mod memory_fs;
 mod memtable;
 mod merge;
 mod table;
@@ -55,6 +56,7 @@ mod version;
 
 pub use engine::{Change, Engine, Settings, Snapshot, newest_log};
 pub use files::{Directory, File, Folder};
+pub use memory_fs::{Corruption, MemoryFs, SECTOR_BYTES};
 
 /// The engine cannot go on. After the first one nothing is written any more: nobody knows what is on the disk.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -3,16 +3,13 @@
 //! The sizes are so small that a few hundred changes fill memtables, tables and segments many times over. After each crash the engine
 //! holds what some batch left, and none before the last one that was synced: never half a batch, nor one without those before it.
 
-mod disk;
 mod reviewed;
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
-use atoll_engine::{Change, Engine, Settings, Snapshot};
+use atoll_engine::{Change, Engine, MemoryFs, Settings, Snapshot};
 use bytes::Bytes;
 use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
-
-use disk::Disk;
 
 const SMALL: Settings =
     Settings { memtable_bytes: 4 << 10, segment_bytes: 8 << 10, has_threads: false };
@@ -22,7 +19,7 @@ type Rows = BTreeMap<Vec<u8>, Bytes>;
 /// An engine and what it should hold.
 struct History {
     rng: SmallRng,
-    disk: Disk,
+    disk: MemoryFs,
     engine: Engine,
     /// What there was after each batch since the last one that is certainly safe, that one included.
     states: Vec<Rows>,
@@ -31,7 +28,7 @@ struct History {
 
 impl History {
     fn new(seed: u64) -> History {
-        let disk = Disk::default();
+        let disk = MemoryFs::default();
         let engine = open(&disk);
         let rng = SmallRng::seed_from_u64(seed);
         History { rng, disk, engine, states: vec![Rows::new()], snapshot: None }
@@ -105,7 +102,7 @@ impl History {
     }
 
     fn crash(&mut self) {
-        self.disk = self.disk.after_crash(&mut self.rng);
+        self.disk = self.disk.after_crash(self.rng.random());
         self.engine = open(&self.disk);
         assert_eq!(self.engine.lost(), None, "nothing was synced that is missing");
         let found = all(self.engine.rows(b"", Bound::Unbounded));
@@ -117,7 +114,7 @@ impl History {
     }
 }
 
-fn open(disk: &Disk) -> Engine {
+fn open(disk: &MemoryFs) -> Engine {
     Engine::open(Arc::new(disk.clone()), SMALL).expect("it opens")
 }
 
@@ -188,7 +185,7 @@ fn a_disk_that_refuses_loses_nothing() {
 fn a_damaged_log_is_told_until_something_is_written() {
     let batches = 50;
     for damaged in 0..batches - 1 {
-        let disk = Disk::default();
+        let disk = MemoryFs::default();
         let engine = open(&disk);
         for number in 0..batches {
             let value = vec![number as u8; 100];
@@ -219,7 +216,7 @@ fn a_damaged_log_is_told_until_something_is_written() {
 /// Space comes back: rows that are written over and over take little more than once their size.
 #[test]
 fn what_is_written_over_gives_its_space_back() {
-    let disk = Disk::default();
+    let disk = MemoryFs::default();
     let engine = open(&disk);
     let bytes = || disk.files("").iter().map(|(_, bytes)| bytes.len()).sum::<usize>();
     for number in 0..4000_usize {

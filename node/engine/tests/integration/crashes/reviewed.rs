@@ -2,10 +2,10 @@
 
 use std::{ops::Bound, sync::Arc};
 
-use atoll_engine::{Change, Engine, Settings, newest_log};
-use rand::{SeedableRng as _, rngs::SmallRng};
+use atoll_engine::{Change, Engine, MemoryFs, Settings, newest_log};
+use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
 
-use crate::crashes::{all, disk::Disk, open};
+use crate::crashes::{all, open};
 
 fn rest(engine: &Engine) {
     let steps = (0..10_000).take_while(|_| engine.maintain().expect("a good disk")).count();
@@ -15,7 +15,7 @@ fn rest(engine: &Engine) {
 /// A memtable counted new names only. With twenty rows it was never full, so nothing was written out, and no segment was ever given back.
 #[test]
 fn a_few_rows_that_are_written_over_take_little() {
-    let disk = Disk::default();
+    let disk = MemoryFs::default();
     let engine = open(&disk);
     for number in 0..4000 {
         let row = Change::put(format!("{}", number % 20), vec![7; 500]);
@@ -30,7 +30,7 @@ fn a_few_rows_that_are_written_over_take_little() {
 #[test]
 fn an_engine_comes_to_rest() {
     for (name, value) in [(100, 70), (40, 200), (1, 65)] {
-        let disk = Disk::default();
+        let disk = MemoryFs::default();
         let engine = open(&disk);
         for number in 0..1000 {
             let row = Change::put(format!("{number:0name$}"), vec![7; value]);
@@ -46,7 +46,7 @@ fn an_engine_comes_to_rest() {
 /// Each opening began another file of the log, and kept the last one.
 #[test]
 fn openings_leave_nothing_behind() {
-    let disk = Disk::default();
+    let disk = MemoryFs::default();
     open(&disk).apply(vec![Change::put("a", "b")]).expect("a good disk");
     (0..100).for_each(|_| rest(&open(&disk)));
     assert!(disk.files("log-").len() < 4, "{} files for one row", disk.files("log-").len());
@@ -56,7 +56,7 @@ fn openings_leave_nothing_behind() {
 /// the store could not be gone through. Now a segment goes when what was moved is in tables.
 #[test]
 fn a_lost_end_takes_no_older_rows_along() {
-    let disk = Disk::default();
+    let disk = MemoryFs::default();
     let engine = open(&disk);
     let mut rng = SmallRng::seed_from_u64(1);
     for number in 0..600 {
@@ -68,7 +68,7 @@ fn a_lost_end_takes_no_older_rows_along() {
         engine.sync().expect("a good disk");
         rest(&engine);
         engine.sync().expect("a good disk");
-        let copy = disk.after_crash(&mut rng);
+        let copy = disk.after_crash(rng.random());
         let Some((log, unread)) = newest_log(&copy).expect("whole") else { continue };
         copy.flip(&log, unread.start as usize + 30, 1);
         let found = all(open(&copy).rows(b"", Bound::Unbounded));
@@ -80,7 +80,7 @@ fn a_lost_end_takes_no_older_rows_along() {
 /// A name that does not fit into its length was written, and the store never opened again.
 #[test]
 fn a_name_that_is_too_long_is_refused() {
-    let disk = Disk::default();
+    let disk = MemoryFs::default();
     let engine = open(&disk);
     assert!(engine.apply(vec![Change::put(vec![7; 65_536], "x")]).is_err());
     engine.apply(vec![Change::put(vec![7; 65_535], "x")]).expect("and nothing has happened");
@@ -93,7 +93,7 @@ fn a_name_that_is_too_long_is_refused() {
 fn a_full_disk_gives_back_what_is_removed() {
     let settings =
         Settings { memtable_bytes: 32 << 10, segment_bytes: 32 << 10, has_threads: false };
-    let disk = Disk::default();
+    let disk = MemoryFs::default();
     let engine = Engine::open(Arc::new(disk.clone()), settings).expect("new");
     let name = |row: usize| format!("{row:060}");
     for row in 0..3000 {
@@ -123,7 +123,7 @@ fn a_full_disk_gives_back_what_is_removed() {
 #[test]
 fn what_looks_like_a_batch_is_not_read_again_and_again() {
     let large = Settings { memtable_bytes: 1 << 20, segment_bytes: 64 << 20, has_threads: false };
-    let disk = Disk::default();
+    let disk = MemoryFs::default();
     let engine = Engine::open(Arc::new(disk.clone()), large).expect("new");
     engine.apply(vec![Change::put("a", "b")]).expect("a good disk");
     let mut forged = b"ATLB".to_vec();
@@ -149,7 +149,7 @@ fn what_looks_like_a_batch_is_not_read_again_and_again() {
 fn an_emptied_store_keeps_next_to_nothing() {
     let settings =
         Settings { memtable_bytes: 32 << 10, segment_bytes: 1 << 20, has_threads: false };
-    let disk = Disk::default();
+    let disk = MemoryFs::default();
     let engine = Engine::open(Arc::new(disk.clone()), settings).expect("new");
     for row in 0..2500 {
         engine.apply(vec![Change::put(row.to_string(), vec![7; 1000])]).expect("a good disk");
@@ -158,7 +158,7 @@ fn an_emptied_store_keeps_next_to_nothing() {
     engine.reclaim();
     rest(&engine);
     assert!(disk.bytes() < 20_000, "{} bytes for one row", disk.bytes());
-    let engine = open(&disk.after_crash(&mut SmallRng::seed_from_u64(1)));
+    let engine = open(&disk.after_crash(1));
     assert_eq!((engine.lost(), all(engine.rows(b"", Bound::Unbounded)).len()), (None, 1));
 }
 
@@ -166,7 +166,7 @@ fn an_emptied_store_keeps_next_to_nothing() {
 #[test]
 fn small_batches_do_not_make_the_log_longer() {
     let settings = Settings { has_threads: false, ..Settings::default() };
-    let disk = Disk::default();
+    let disk = MemoryFs::default();
     let engine = Engine::open(Arc::new(disk.clone()), settings).expect("new");
     let mut sizes = Vec::new();
     for row in 0..100 {
@@ -176,14 +176,14 @@ fn small_batches_do_not_make_the_log_longer() {
     sizes.dedup();
     assert_eq!(sizes.len(), 2);
     engine.sync().expect("a good disk");
-    let engine = open(&disk.after_crash(&mut SmallRng::seed_from_u64(1)));
+    let engine = open(&disk.after_crash(1));
     assert_eq!((engine.lost(), all(engine.rows(b"", Bound::Unbounded)).len()), (None, 100));
 }
 
 /// Each read took a block of 4 KiB from its table, and hashed it.
 #[test]
 fn a_block_is_read_once() {
-    let disk = Disk::default();
+    let disk = MemoryFs::default();
     let engine = open(&disk);
     engine.apply(vec![Change::put("a", "1"), Change::put("b", "2")]).expect("a good disk");
     engine.reclaim();
