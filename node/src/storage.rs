@@ -14,6 +14,7 @@ use bytes::Bytes;
 
 pub(crate) mod causal_cache;
 pub mod commit;
+mod damage;
 pub mod directory;
 pub(crate) mod disk_space;
 pub mod engine;
@@ -23,6 +24,8 @@ pub mod meta;
 pub mod record;
 pub mod rows;
 pub mod summary;
+
+pub use damage::{Damage, Entries, Page, ReadError, Verified};
 
 /// Which of the ordered maps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -82,13 +85,13 @@ pub trait Store: Send + Sync {
     /// The value of a row.
     ///
     /// # Errors
-    /// The engine failed.
+    /// The engine failed, or the row is damaged.
     fn get(&self, space: Space, row: &[u8]) -> Result<Option<Bytes>, StoreError>;
 
     /// Up to `limit` rows whose name begins with `prefix`, in order, after the row `after`.
     ///
     /// # Errors
-    /// The engine failed.
+    /// The engine failed, or the scanned range contains damage.
     fn scan(
         &self,
         space: Space,
@@ -96,6 +99,58 @@ pub trait Store: Send + Sync {
         after: Option<&[u8]>,
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, StoreError>;
+
+    /// Like [`Store::get`], but distinguishes damage from a failure of the store.
+    ///
+    /// # Errors
+    /// The row is or may be damaged, or the store has failed.
+    fn read(&self, space: Space, row: &[u8]) -> Result<Option<Bytes>, ReadError> {
+        Ok(self.get(space, row)?)
+    }
+
+    /// Like [`Store::scan`], but steps over damage and reports it. Only intact rows count
+    /// against `limit`.
+    ///
+    /// # Errors
+    /// The store has failed.
+    fn read_page(
+        &self,
+        space: Space,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<Page, StoreError> {
+        Ok(Page { rows: self.scan(space, prefix, after, limit)?, damage: Vec::new() })
+    }
+
+    /// Returns all known damage that has not been resolved.
+    fn damage(&self) -> Vec<Damage> {
+        Vec::new()
+    }
+
+    /// Returns a counter that increases when damage is found, before the read that found it
+    /// returns. It is cheap to poll.
+    fn damage_found(&self) -> u64 {
+        0
+    }
+
+    /// Durably discards damaged data; see [`atoll_engine::Engine::resolve_damage`]. Unknown IDs
+    /// are ignored.
+    ///
+    /// # Errors
+    /// The store has failed.
+    fn resolve_damage(&self, _ids: &[u64]) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// Checks roughly the next `budget_bytes` of the store's files, repairs what has a redundant
+    /// copy, and adds the rest to [`Store::damage`].
+    ///
+    /// # Errors
+    /// The store has failed.
+    fn verify(&self, _budget_bytes: u64) -> Result<Verified, StoreError> {
+        Ok(Verified { bytes: 0, is_complete: true })
+    }
 
     /// Applies all writes or none. Reads see them at once; a crash may still lose them.
     ///
@@ -136,6 +191,11 @@ pub trait Store: Send + Sync {
 pub trait Snapshot: Send + Sync {
     /// The rows of a space in order, after the row `after`, each read from the disk when it is its turn.
     fn rows_after(&self, space: Space, after: Option<&[u8]>) -> Rows<'_>;
+
+    /// Like [`Snapshot::rows_after`], but distinguishes damage from a failure of the store.
+    fn entries_after(&self, space: Space, after: Option<&[u8]>) -> Entries<'_> {
+        Box::new(self.rows_after(space, after).map(|row| Ok(row?)))
+    }
 }
 
 /// Names and values, or that the engine failed.

@@ -41,6 +41,7 @@
 //! ```
 
 mod block_cache;
+mod damage;
 mod engine;
 mod files;
 mod filter;
@@ -54,6 +55,7 @@ mod merge;
 mod table;
 mod version;
 
+pub use damage::{Damage, Verified};
 pub use engine::{Change, Engine, Settings, Snapshot, newest_log};
 pub use files::{Directory, File, Folder};
 pub use memory_fs::{Corruption, MemoryFs, SECTOR_BYTES};

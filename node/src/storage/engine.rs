@@ -13,7 +13,7 @@ use std::{
     sync::Arc,
 };
 
-use atoll_engine::{Change, Directory, Engine, EngineError, Settings};
+use atoll_engine::{Change, Directory, Engine, EngineError, Folder, Settings};
 use atoll_ring::NodeId;
 use bytes::Bytes;
 
@@ -22,7 +22,8 @@ use super::{Room, Rows, Snapshot, Space, Store, StoreError, Write};
 /// The store of a node.
 pub struct EngineStore {
     engine: Engine,
-    path: PathBuf,
+    /// `None` if the files are not on a real file system.
+    path: Option<PathBuf>,
 }
 
 /// A memtable of this size is written out. Each node has its own, see [`of_node`].
@@ -48,8 +49,25 @@ impl EngineStore {
         let memtable_bytes = of_node(node, MEMTABLE_BYTES);
         let folder = Directory::at(path).map_err(|error| StoreError(error.to_string()))?;
         let settings = Settings { memtable_bytes, ..Settings::default() };
-        let engine = Engine::open(folder, settings).map_err(failed)?;
-        Ok(EngineStore { engine, path: path.into() })
+        Ok(EngineStore { path: Some(path.into()), ..Self::open_in(folder, settings)? })
+    }
+
+    /// Opens or creates a store on any file system, such as [`atoll_engine::MemoryFs`]. The store
+    /// reports neither its disk usage nor free space.
+    ///
+    /// # Errors
+    /// As [`EngineStore::open_for`].
+    pub fn open_in(folder: Arc<dyn Folder>, settings: Settings) -> Result<Self, StoreError> {
+        Ok(EngineStore { engine: Engine::open(folder, settings).map_err(failed)?, path: None })
+    }
+
+    /// Runs one step of background work for a store that was opened without threads. Returns
+    /// true if there was work to do.
+    ///
+    /// # Errors
+    /// The engine failed.
+    pub fn maintain(&self) -> Result<bool, StoreError> {
+        self.engine.maintain().map_err(failed)
     }
 }
 
@@ -94,11 +112,11 @@ impl Store for EngineStore {
     }
 
     fn disk_bytes(&self) -> u64 {
-        blocks_under(&self.path)
+        self.path.as_deref().map_or(0, blocks_under)
     }
 
     fn room(&self) -> Option<Room> {
-        let seen = rustix::fs::statvfs(&self.path).ok()?;
+        let seen = rustix::fs::statvfs(self.path.as_ref()?).ok()?;
         let bytes = |blocks: u64| blocks.saturating_mul(seen.f_frsize);
         // not f_bfree: what only root may take is of no use to us; and merging the tables may take their size once more
         let free_bytes = bytes(seen.f_bavail).saturating_sub(self.engine.table_bytes());

@@ -34,7 +34,9 @@ use parking_lot::{Condvar, Mutex};
 pub use atoll_wire::faults::Step;
 use bytes::Bytes;
 
-use crate::storage::{Room, Snapshot, Space, Store, StoreError, Write};
+use crate::storage::{
+    Damage, Page, ReadError, Room, Snapshot, Space, Store, StoreError, Verified, Write,
+};
 
 /// A store with [`Faults`].
 pub struct FaultyStore {
@@ -176,6 +178,36 @@ impl Store for FaultyStore {
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
         self.store.scan(space, prefix, after, limit)
+    }
+
+    fn read(&self, space: Space, row: &[u8]) -> Result<Option<Bytes>, ReadError> {
+        self.store.read(space, row)
+    }
+
+    fn read_page(
+        &self,
+        space: Space,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<Page, StoreError> {
+        self.store.read_page(space, prefix, after, limit)
+    }
+
+    fn damage(&self) -> Vec<Damage> {
+        self.store.damage()
+    }
+
+    fn damage_found(&self) -> u64 {
+        self.store.damage_found()
+    }
+
+    fn resolve_damage(&self, ids: &[u64]) -> Result<(), StoreError> {
+        self.store.resolve_damage(ids)
+    }
+
+    fn verify(&self, budget_bytes: u64) -> Result<Verified, StoreError> {
+        self.store.verify(budget_bytes)
     }
 
     fn apply(&self, writes: &[Write]) -> Result<(), StoreError> {
