@@ -38,6 +38,8 @@ use atoll_wire::{
 use bytes::Bytes;
 use tokio::{sync::Notify, task::JoinHandle};
 
+use crate::engine_disk::EngineDisk;
+
 /// Copies of each key.
 pub const COPIES: u8 = 3;
 
@@ -78,12 +80,18 @@ pub struct Cluster {
     machines: BTreeMap<NodeId, Machine>,
     /// For what is drawn at each start.
     chance: SeededRng,
+    /// Seeds the disk of each new machine, if the nodes use the real storage engine.
+    engine_seeds: Option<SeededRng>,
 }
 
 /// What a node runs on.
 pub struct Machine {
     /// What its disk holds.
     pub store: Arc<MemoryStore>,
+    /// The real storage engine, if the node uses it. `store` is then the model of its contents.
+    pub engine: Option<EngineDisk>,
+    /// True from the corruption of a file until the damage is repaired.
+    pub is_corrupt: bool,
     /// How fast its disk is.
     pub pace: Pace,
     /// What it was told last to have on its disk for certain; lies beside the store.
@@ -131,6 +139,7 @@ impl Cluster {
             network: Network::of_seed(drawn),
             chance: SeededRng::of_seed(drawn ^ 0x57a7),
             log: SeededLog::new(view, chance.draw()),
+            engine_seeds: None,
             hint_limits,
             collection_period: None,
             keys: Vec::new(),
@@ -158,6 +167,26 @@ impl Cluster {
         self.machines.values_mut().for_each(|machine| machine.first = first.clone());
         self.log = SeededLog::new(view, chance.draw());
         self.is_wide = true;
+    }
+
+    /// Makes all nodes use the real storage engine. Must be called before the first start.
+    pub fn use_engine(&mut self, seeds: SeededRng) {
+        self.engine_seeds = Some(seeds);
+    }
+
+    /// Returns the node that has unrepaired file corruption. There is at most one.
+    pub fn corrupt_node(&self) -> Option<NodeId> {
+        self.machines.iter().find(|(_, machine)| machine.is_corrupt).map(|(id, _)| *id)
+    }
+
+    /// Returns the wrong results of all storage engines since the last call.
+    pub fn engine_violations(&self) -> Vec<String> {
+        let mut all = Vec::new();
+        for (id, machine) in &self.machines {
+            let violations = machine.engine.iter().flat_map(EngineDisk::take_violations);
+            all.extend(violations.map(|text| format!("storage engine of {id}: {text}")));
+        }
+        all
     }
 
     /// The ring as it has been agreed on. Nodes may not know it yet.
@@ -245,7 +274,14 @@ impl Cluster {
         view.member(id)?;
         machine.is_starting = true;
         machine.faults = Faults::new();
-        let store = Arc::new(FaultyStore::new(machine.store.clone(), machine.faults.clone()));
+        let store = match &mut self.engine_seeds {
+            Some(seeds) => {
+                let new = || EngineDisk::new(machine.store.clone(), seeds.split());
+                machine.engine.get_or_insert_with(new).open()
+            }
+            None => Ok(machine.store.clone() as _),
+        };
+        let store = store.map(|store| Arc::new(FaultyStore::new(store, machine.faults.clone())));
         let start_id = self.chance.draw();
         // each start may be an update to another version, or the way back from one
         self.network.set_dialect(id, Dialect::ALL[start_id as usize % Dialect::ALL.len()]);
@@ -271,7 +307,7 @@ impl Cluster {
         let store = Arc::new(FaultyStore::new(Arc::new(machine.store.copy()), Faults::new()));
         Some(Start {
             id,
-            store,
+            store: Ok(store),
             pace: Pace::from(SYNC),
             mark: DurableMark::in_memory(),
             clock: machine.clock.clone(),
@@ -323,6 +359,8 @@ impl Cluster {
 
     /// Power loss: of what was not synced the first few batches survive.
     pub fn crash(&mut self, id: NodeId, spared: usize) {
+        let machine = self.machine_mut(id);
+        machine.engine.iter_mut().for_each(EngineDisk::crash);
         self.end(id);
         self.machines[&id].store.crash(spared);
     }
@@ -339,6 +377,7 @@ impl Cluster {
             life.rising.abort();
             life.writer.abort();
         }
+        self.machine_mut(id).engine.iter_mut().for_each(EngineDisk::close);
     }
 
     /// The running node.
@@ -490,6 +529,11 @@ pub fn address_of(id: NodeId) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
 }
 
+/// Returns true if the node is starting, recovering or repairing quarantined data.
+pub fn is_repairing(status: &NodeStatus) -> bool {
+    !status.rising.is_empty() || status.partitions_in_doubt > 0 || status.keys_in_doubt > 0
+}
+
 /// The view that a node has written down.
 pub fn stored_view(store: &MemoryStore) -> Option<View> {
     let sealed = store.get(Space::Meta, rows::VIEW).expect("memory does not fail")?;
@@ -501,6 +545,8 @@ impl Machine {
     fn new(first: Arc<View>) -> Self {
         Machine {
             store: Arc::new(MemoryStore::new()),
+            engine: None,
+            is_corrupt: false,
             pace: Pace::from(SYNC),
             mark: DurableMark::in_memory(),
             clock: Arc::new(SimulatedClock::starting_at(WALL_MS)),
@@ -517,7 +563,7 @@ impl Machine {
 /// A node that is about to start.
 pub struct Start {
     id: NodeId,
-    store: Arc<FaultyStore>,
+    store: Result<Arc<FaultyStore>, StoreError>,
     pace: Pace,
     mark: DurableMark,
     clock: Arc<SimulatedClock>,
@@ -552,7 +598,7 @@ impl Start {
     /// # Errors
     /// Its storage failed, or what lies there is no data directory.
     pub async fn done(self) -> Result<Started, StoreError> {
-        let (disk, writer) = Disk::on_task(self.store, self.pace, Some(self.mark))?;
+        let (disk, writer) = Disk::on_task(self.store?, self.pace, Some(self.mark))?;
         let parts = Parts {
             id: self.id,
             view: self.view,

@@ -89,6 +89,9 @@ fn covers(own: &Replica, other: &Replica) -> bool {
 /// Whether a fault may happen: the cluster as it would be, with these disks in the place of those it has, still holds
 /// everything, and goes on holding it.
 pub fn allows(cluster: &Cluster, instead: &[(NodeId, MemoryStore)]) -> bool {
+    if cluster.corrupt_node().is_some() {
+        return false; // the model of that disk still shows rows that are unreadable
+    }
     let (before, after) = (Whole::of(cluster, &[]), Whole::of(cluster, instead));
     let is_same = |left: &Replica, all: &Replica| match all.floor.is_none() {
         true => left == all,

@@ -77,6 +77,8 @@ kinds! {
     Twin = "twin";
     /// A record is damaged where it lies.
     Damage = "damage";
+    /// A file of the storage engine gets a flipped bit or bad sectors, or is truncated or removed.
+    Corruption = "corruption";
     /// A wall clock jumps by an hour, or drifts.
     Clock = "clock";
     /// A disk takes long to sync.

@@ -19,6 +19,8 @@ pub struct Figures {
     pub seconds: u64,
     /// Faults that happened, by kind.
     pub faults: BTreeMap<Kind, u64>,
+    /// Corruption faults by the type of the file.
+    pub corrupt_files: BTreeMap<String, u64>,
     /// Faults that the atlas forbade, because they would have destroyed the last copy of something.
     pub forbidden: u64,
     /// Puts and deletes that were acknowledged.
@@ -81,6 +83,9 @@ impl Figures {
         for (kind, count) in &other.faults {
             *self.faults.entry(*kind).or_default() += count;
         }
+        for (file_type, count) in &other.corrupt_files {
+            *self.corrupt_files.entry(file_type.clone()).or_default() += count;
+        }
         self.forbidden += other.forbidden;
         self.acknowledged += other.acknowledged;
         self.by_fallbacks += other.by_fallbacks;
@@ -120,6 +125,7 @@ impl fmt::Display for Figures {
         for (kind, count) in &self.faults {
             writeln!(f, "    {:<20}{count}", kind.word())?;
         }
+        writeln!(f, "  corrupted files       {:?}", self.corrupt_files)?;
         writeln!(f, "  forbidden by the atlas {}", self.forbidden)?;
         writeln!(
             f,

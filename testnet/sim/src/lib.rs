@@ -8,14 +8,19 @@
 //! and the judges of `atoll-check` read it ([`judge`]). [`mutations`] shows that they would notice, and [`kv679`] is a model of
 //! one key that needs no network.
 //!
+//! A third of the runs use the real storage engine ([`engine_disk`]) and corrupt its files.
+//! [`bit_rot`] is a separate scenario that injects only single-bit errors, many per run.
+//!
 //! The same seed gives the same run, to the last message: one thread, a clock that stands still unless everybody waits, and
 //! one source of chance, split where two sides must not disturb each other.
 
 #![deny(missing_docs)]
 
+pub mod bit_rot;
 pub mod buckets;
 pub mod cluster;
 pub mod durable_copies;
+pub mod engine_disk;
 pub mod faults;
 pub mod figures;
 pub mod judge;

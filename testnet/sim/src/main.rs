@@ -13,10 +13,11 @@ use std::{
 
 use atoll_node::mutation::Mutation;
 use atoll_sim::{
+    bit_rot,
     faults::Kind,
     figures::Figures,
     kv679,
-    many::{Wish, run_many, seeds_of_commit},
+    many::{Wish, for_each_seed, run_many, seeds_of_commit},
     mutations::{self, CAUGHT},
     run::{Settings, Verdict},
 };
@@ -41,6 +42,7 @@ Examples:
   atoll-sim --seeds 17 --trace 17.trace   one run, told step by step
   atoll-sim --mutations                    are deliberate bugs noticed?
   atoll-sim --scenario kv679              the model of one key alone
+  atoll-sim --scenario bit-rot            10,000 single-bit errors in storage files
 
 Exit codes: 0 nothing was broken, 1 a promise was, 2 the arguments make no sense.")]
 struct Cli {
@@ -81,7 +83,7 @@ struct Cli {
     mutation: Option<Mutation>,
 
     /// Run this alone
-    #[arg(long, value_enum, conflicts_with_all = ["seeds", "from_commit", "faults"])]
+    #[arg(long, value_enum, conflicts_with = "faults")]
     scenario: Option<Scenario>,
 
     /// Stop at the first broken promise
@@ -93,6 +95,8 @@ struct Cli {
 enum Scenario {
     /// Riak's model of one key: three owners and three fallbacks, put, forget, replicate, hand off
     Kv679,
+    /// 100 single-bit errors per seed in the storage files of a three-node cluster
+    BitRot,
 }
 
 /// One or many.
@@ -150,6 +154,9 @@ fn main() -> ExitCode {
         (None, Some(text)) => seeds_of_commit(text, cli.count),
         (None, None) => mutations::SEEDS.collect(),
     };
+    if let Some(Scenario::BitRot) = cli.scenario {
+        return flip_bits(&seeds, jobs, &cli);
+    }
     let mut whole = true;
     if cli.scenario.is_some() || (cli.seeds.is_none() && cli.mutation.is_none()) {
         whole &= model(cli.mutation);
@@ -159,6 +166,22 @@ fn main() -> ExitCode {
         whole &= run_seeds(&seeds, &settings, jobs, &cli, &replay);
     }
     if whole { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn flip_bits(seeds: &[u64], jobs: usize, cli: &Cli) -> ExitCode {
+    let mut total = bit_rot::Report::default();
+    let mut progress = Progress::new(seeds.len());
+    let run = |seed| bit_rot::run(seed, bit_rot::FLIPS_PER_SEED, cli.mutation);
+    for_each_seed(seeds, jobs, run, |report| {
+        report.violations.iter().for_each(|violation| println!("{CAUGHT}{violation}"));
+        total.add(report);
+        progress.one_more(total.violations.len());
+        if cli.until_broken && !total.violations.is_empty() { Wish::Enough } else { Wish::More }
+    });
+    progress.end();
+    let flips: u64 = total.files.values().map(|counts| counts.flips).sum();
+    println!("{total}  {flips} bits flipped, {} violations", total.violations.len());
+    if total.violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn model(mutation: Option<Mutation>) -> bool {

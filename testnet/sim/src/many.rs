@@ -16,17 +16,27 @@ pub fn run_many(
     seeds: &[u64],
     settings: &Settings,
     jobs: usize,
-    mut shown: impl FnMut(Verdict) -> Wish,
+    shown: impl FnMut(Verdict) -> Wish,
+) {
+    for_each_seed(seeds, jobs, |seed| run(seed, settings), shown);
+}
+
+/// Like [`run_many`], for any scenario.
+pub fn for_each_seed<T: Send>(
+    seeds: &[u64],
+    jobs: usize,
+    run: impl Fn(u64) -> T + Sync,
+    mut shown: impl FnMut(T) -> Wish,
 ) {
     let (next, enough) = (AtomicUsize::new(0), AtomicBool::new(false));
     let (sender, verdicts) = mpsc::channel();
     thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
-            let (sender, next, enough) = (sender.clone(), &next, &enough);
+            let (sender, next, enough, run) = (sender.clone(), &next, &enough, &run);
             scope.spawn(move || {
                 while !enough.load(Ordering::Relaxed)
                     && let Some(seed) = seeds.get(next.fetch_add(1, Ordering::Relaxed))
-                    && sender.send(run(*seed, settings)).is_ok()
+                    && sender.send(run(*seed)).is_ok()
                 {}
             });
         }

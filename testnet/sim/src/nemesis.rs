@@ -23,11 +23,13 @@ use crate::{
 };
 
 mod copies;
+mod corruption;
 mod destruction;
 mod membership;
 mod shapes;
 
 use copies::Rollback;
+use corruption::CorruptDisk;
 use destruction::is_unread;
 use membership::Election;
 use shapes::pairs;
@@ -60,6 +62,7 @@ pub struct Nemesis {
     rollback: Option<Rollback>,
     /// How long after one another disks are copied for that.
     apart_ms: u64,
+    corrupt_disk: Option<CorruptDisk>,
     election: Election,
     look_closer: Instant,
     faults: u64,
@@ -108,6 +111,7 @@ impl Nemesis {
             copies: BTreeMap::new(),
             rollback: None,
             apart_ms: 0,
+            corrupt_disk: None,
             election: Election::default(),
             look_closer: Instant::now(),
             faults: 0,
@@ -165,6 +169,7 @@ impl Nemesis {
     /// Ends what is over, and starts nodes again whose disk has broken: one may break late.
     pub async fn tend(&mut self, world: &RefCell<World>) {
         self.look_after_disks(&mut world.borrow_mut());
+        self.check_corrupt_disk(&mut world.borrow_mut());
         self.go_on_with_rollback(&mut world.borrow_mut());
         self.end_what_is_over(world).await;
         self.look_after_the_log(&mut world.borrow_mut());
@@ -284,6 +289,7 @@ impl Nemesis {
             Kind::Wipe | Kind::LostTail | Kind::OldCopy | Kind::Damage => {
                 self.destroy(world, kind, node)
             }
+            Kind::Corruption => self.corrupt_file(world, node),
             Kind::Restored => self.restore_one(world, node),
             Kind::Rollback => self.begin_rollback(world),
             Kind::Clock => Some(self.clock(world, node)),

@@ -90,18 +90,27 @@ pub struct Verdict {
 
 /// Lives through a seed.
 pub fn run(seed: u64, settings: &Settings) -> Verdict {
+    simulate(seed, settings.mutation, story(seed, settings))
+}
+
+/// Runs the future of one seed on virtual time, with a mutation enabled if one is given.
+pub(crate) fn simulate<T>(
+    seed: u64,
+    mutation: Option<Mutation>,
+    run: impl Future<Output = T>,
+) -> T {
     if let Some(begin) = ON_BEGIN.get() {
         begin(seed);
     }
-    atoll_node::mutation::set(settings.mutation);
+    atoll_node::mutation::set(mutation);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
         .build()
         .expect("a runtime");
-    let verdict = runtime.block_on(story(seed, settings));
+    let result = runtime.block_on(run);
     atoll_node::mutation::set(None);
-    verdict
+    result
 }
 
 /// Called with the seed on the thread of each run that begins from now on. Only the first one who asks is told.
@@ -127,6 +136,7 @@ async fn story(seed: u64, settings: &Settings) -> Verdict {
     let sessions = chance.between(3, 6) as u32;
     let mut drawn = drawn_kinds(&mut chance, &settings.kinds);
     draw_of_copies(seed, &settings.kinds, &mut drawn);
+    draw_engine(seed, settings, &mut cluster, &mut drawn);
     // who counts, or works in a session, is promised more than a cluster can keep that was put back
     let all_kinds = settings.all_kinds && !drawn.contains(&Kind::Rollback);
     // in searches for other bugs there are none, so that the seeds that catch rare ones still do
@@ -251,6 +261,7 @@ async fn story(seed: u64, settings: &Settings) -> Verdict {
     world.dump();
     let traffic = world.cluster.network.traffic();
     let World { recorder, mut figures, mut broken, mut cluster, keys, .. } = world;
+    broken.extend(cluster.engine_violations());
     figures.seeds = 1;
     figures.messages = traffic.sent;
     figures.lost = traffic.lost + traffic.cut;
@@ -292,6 +303,18 @@ fn draw_of_copies(seed: u64, allowed: &[Kind], drawn: &mut Vec<Kind>) {
     }
 }
 
+/// Selects the real storage engine if corruption is among a restricted list of faults. Corruption
+/// of its files then replaces damage to records.
+fn draw_engine(seed: u64, settings: &Settings, cluster: &mut Cluster, drawn: &mut Vec<Kind>) {
+    let random = SeededRng::of_seed(SeededRng::of_seed(seed ^ 0xd15c).draw());
+    let is_drawn = settings.kinds != Kind::ALL;
+    if is_drawn && settings.kinds.contains(&Kind::Corruption) {
+        cluster.use_engine(random);
+        drawn.retain(|kind| *kind != Kind::Damage);
+        drawn.extend([Kind::Corruption].repeat(1 + drawn.len() / 6));
+    }
+}
+
 /// Owners that keep a key from this view on and did not before, without taking the seat of a node that left: they have moved
 /// forward, or nobody held their seat.
 fn entered(cluster: &Cluster, keys: &[String], before: &View, after: &View) -> u64 {
@@ -311,8 +334,8 @@ fn entered(cluster: &Cluster, keys: &[String], before: &View, after: &View) -> u
 
 /// Some runs know one kind of fault or two, most of them many.
 fn drawn_kinds(chance: &mut SeededRng, allowed: &[Kind]) -> Vec<Kind> {
-    let allowed: Vec<Kind> =
-        allowed.iter().copied().filter(|kind| !Kind::OF_COPIES.contains(kind)).collect();
+    let is_drawn_here = |kind: &Kind| !Kind::OF_COPIES.contains(kind) && *kind != Kind::Corruption;
+    let allowed: Vec<Kind> = allowed.iter().copied().filter(is_drawn_here).collect();
     let allowed = &allowed[..];
     if allowed.is_empty() {
         return Vec::new();
@@ -431,6 +454,9 @@ fn unevenness(world: &World) -> Option<String> {
             cluster.log.leader(),
             head.voters(),
         ));
+    }
+    if let Some(node) = cluster.corrupt_node() {
+        return Some(format!("the corrupt files of {node} are not repaired"));
     }
     let settled = [MemberState::Active, MemberState::Joining];
     if let Some(member) = head.members().iter().find(|member| !settled.contains(&member.state)) {

@@ -200,6 +200,9 @@ impl World {
     /// Whether some other owner of each key that this node owns knows for sure what it says.
     pub fn leaves_somebody_sure(&self, node: NodeId) -> bool {
         let cluster = &self.cluster;
+        if cluster.corrupt_node().is_some() {
+            return false;
+        }
         let head = cluster.head();
         let sets =
             |key: &String| match head.owners(cluster.partition(key)).first(cluster.copies(key)) {

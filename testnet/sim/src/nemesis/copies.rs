@@ -68,6 +68,9 @@ impl Nemesis {
         if self.rollback.is_some() || !world.forgetful.is_empty() || !world.damaged.is_empty() {
             return None;
         }
+        if world.cluster.corrupt_node().is_some() {
+            return None;
+        }
         self.rollback = Some(Rollback {
             since_us: world.recorder.now_us(),
             held: Whole::of(&world.cluster, &[]),

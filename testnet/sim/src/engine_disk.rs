@@ -1,0 +1,417 @@
+//! The real storage engine on an in-memory file system, checked against a model.
+//!
+//! A node with an [`EngineDisk`] reads from the engine and writes to both the engine and its
+//! machine's [`MemoryStore`], the model. The checkers and the nemesis inspect only the model. Every
+//! read of the engine must either agree with the model or report damage. The model loses a row only
+//! when the node resolves the damage that covers it.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use atoll_engine::{Corruption, MemoryFs, SECTOR_BYTES, Settings};
+use atoll_node::storage::{
+    Damage, Page, ReadError, Room, Snapshot, Space, Store, StoreError, Verified, Write,
+    engine::EngineStore, memory::MemoryStore,
+};
+use atoll_transport::rng::SeededRng;
+use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
+
+type Rows = BTreeMap<(Space, Bytes), Bytes>;
+
+/// The files of one machine.
+pub struct EngineDisk {
+    fs: MemoryFs,
+    settings: Settings,
+    model: Arc<MemoryStore>,
+    /// The store of the running node.
+    store: Option<Arc<CheckedStore>>,
+    /// The model's rows when the store was closed. Faults that replace a whole disk change only
+    /// the model; the next start sees the difference and writes new files.
+    rows_at_close: Rows,
+    random: SeededRng,
+    violations: Arc<Mutex<Vec<String>>>,
+}
+
+/// A fault in one file.
+#[derive(Clone, Debug)]
+pub struct FileFault {
+    /// The name of the file.
+    pub file: String,
+    /// The fault.
+    pub corruption: Corruption,
+}
+
+impl FileFault {
+    /// Returns the type of the file: its name without the number.
+    pub fn file_type(&self) -> &str {
+        file_type(&self.file)
+    }
+}
+
+/// The result of reading a copy of the files from start to end with a new engine.
+pub struct Inspection {
+    rows: Rows,
+    /// The damage that the engine reported.
+    pub damage: Vec<Damage>,
+    /// True if the engine reported the loss of rows that it cannot name.
+    pub has_unknown_loss: bool,
+}
+
+impl Inspection {
+    /// Returns true if nothing is damaged or lost.
+    pub fn is_clean(&self) -> bool {
+        self.damage.is_empty() && !self.has_unknown_loss
+    }
+
+    /// Returns the rows of a space that the model has and the engine could not read.
+    pub fn unreadable(&self, model: &MemoryStore, space: Space) -> Vec<Bytes> {
+        let rows = rows_in(model, space).into_iter();
+        let lost = rows.filter(|(row, value)| self.rows.get(&(space, row.clone())) != Some(value));
+        lost.map(|(row, _)| row).collect()
+    }
+
+    /// Describes a row that differs from the model although no damage was reported for it.
+    fn silent_difference(&self, model: &Rows) -> Option<String> {
+        let mut names = model.keys().chain(self.rows.keys()).filter(|_| !self.has_unknown_loss);
+        let (space, row) = names.find(|name| match self.rows.get(name) {
+            Some(value) => model.get(name) != Some(value),
+            None => !self.damage.iter().any(|damage| damage.covers(name.0, &name.1)),
+        })?;
+        Some(format!("{space:?} row {} is missing or stale", row.escape_ascii()))
+    }
+}
+
+impl EngineDisk {
+    /// Creates an empty disk. Memtables and WAL segments are so small that a run flushes,
+    /// compacts and recycles files many times.
+    pub fn new(model: Arc<MemoryStore>, mut random: SeededRng) -> EngineDisk {
+        let mut settings = Settings::default();
+        settings.memtable_bytes = random.of(&[2 << 10, 6 << 10, 16 << 10]);
+        settings.segment_bytes = random.of(&[8 << 10, 32 << 10]);
+        settings.has_threads = false;
+        let (fs, violations) = Default::default();
+        EngineDisk {
+            fs,
+            settings,
+            model,
+            store: None,
+            rows_at_close: Rows::new(),
+            random,
+            violations,
+        }
+    }
+
+    /// Opens the engine for a node that is starting.
+    ///
+    /// # Errors
+    /// The engine cannot be opened.
+    pub fn open(&mut self) -> Result<Arc<dyn Store>, StoreError> {
+        self.close();
+        let rows = all_rows(&self.model);
+        if rows != self.rows_at_close {
+            self.fs = MemoryFs::default();
+            let writes = rows.into_iter();
+            let writes =
+                writes.map(|((space, row), value)| Write { space, row, value: Some(value) });
+            let engine = self.open_engine(&self.fs)?;
+            engine.apply(&writes.collect::<Vec<_>>())?;
+            engine.sync()?;
+        }
+        let store = Arc::new(CheckedStore {
+            engine: RwLock::new(Some(self.open_engine(&self.fs)?)),
+            model: self.model.clone(),
+            violations: self.violations.clone(),
+        });
+        if store.lost().is_some() && store.damage().is_empty() {
+            store.adopt_engine_rows(|_, _| true)?;
+        }
+        self.store = Some(store.clone());
+        Ok(store)
+    }
+
+    /// Shuts the engine down cleanly, if it is open.
+    pub fn close(&mut self) {
+        let Some(store) = self.store.take() else { return };
+        drop(store.engine.write().take());
+        self.model.sync().expect("the model does not fail");
+        self.rows_at_close = all_rows(&self.model);
+    }
+
+    /// Cuts the power. The file system decides what survives; that must be everything that was
+    /// synced and a prefix of the remaining batches.
+    pub fn crash(&mut self) {
+        let Some(store) = self.store.take() else { return };
+        self.fs = self.fs.after_crash(self.random.draw());
+        drop(store.engine.write().take());
+        let found = self.inspect(None);
+        let difference = |batches| {
+            let model = self.model.twin();
+            model.crash(batches);
+            found.silent_difference(&all_rows(&model))
+        };
+        let kept = (0..=self.model.unsynced()).rev().find(|kept| difference(*kept).is_none());
+        if kept.is_none() {
+            let first = difference(0).unwrap_or_default();
+            self.violations.lock().push(format!("after a power failure, {first}"));
+        }
+        self.model.crash(kept.unwrap_or(0));
+        self.rows_at_close = all_rows(&self.model);
+    }
+
+    /// Syncs all writes and lets the engine finish its background work, as on an idle node.
+    pub fn quiesce(&self) {
+        if let Some(store) = &self.store {
+            store.sync().and_then(|()| store.maintain(usize::MAX)).expect("an open engine");
+        }
+    }
+
+    /// Verifies all files, as the node's scrubber does in the course of its period.
+    pub fn scrub(&self) {
+        let Some(store) = &self.store else { return };
+        for _pass in 0..2 {
+            // The first pass may have started before the fault.
+            while !store.verify(u64::MAX).expect("an open engine").is_complete {}
+        }
+        self.quiesce();
+    }
+
+    /// Returns true if the files hold the model's rows, and not those of a disk since replaced.
+    pub fn is_current(&self) -> bool {
+        self.store.is_some() || all_rows(&self.model) == self.rows_at_close
+    }
+
+    /// Draws a single-bit error. All file types are equally likely.
+    pub fn draw_bit_flip(&mut self) -> Option<FileFault> {
+        let (file, offset) = self.draw_position()?;
+        let bit = self.random.below(8) as u32;
+        Some(FileFault { file, corruption: Corruption::FlipBit { offset, bit } })
+    }
+
+    /// Draws a fault of any kind. Files are truncated or removed only while the engine is closed,
+    /// because no engine can notice that the file it is writing has been unlinked.
+    pub fn draw_fault(&mut self) -> Option<FileFault> {
+        let (file, offset) = self.draw_position()?;
+        let sector = offset - offset % SECTOR_BYTES;
+        let sectors = sector..sector + SECTOR_BYTES * self.random.of(&[1, 1, 8]);
+        let corruption = match self.random.below(if self.store.is_some() { 6 } else { 8 }) {
+            0..=2 => Corruption::FlipBit { offset, bit: self.random.below(8) as u32 },
+            3 => Corruption::Zero(sectors),
+            4 => Corruption::Garbage(sectors),
+            5 => Corruption::BadSector(offset),
+            6 => Corruption::Truncate(offset),
+            _ => Corruption::Remove,
+        };
+        Some(FileFault { file, corruption })
+    }
+
+    /// Applies a fault to the files.
+    pub fn corrupt(&self, fault: &FileFault) {
+        self.fs.corrupt(&fault.file, &fault.corruption);
+    }
+
+    /// Reads a copy of the files, after applying a fault to that copy if one is given.
+    pub fn inspect(&self, fault: Option<&FileFault>) -> Inspection {
+        let copy = self.fs.copy();
+        fault.inspect(|fault| copy.corrupt(&fault.file, &fault.corruption));
+        let read = |engine: EngineStore| {
+            let (mut rows, mut damage) = (Rows::new(), engine.damage());
+            for space in Space::ALL {
+                let page = engine.read_page(space, b"", None, usize::MAX)?;
+                rows.extend(page.rows.into_iter().map(|(row, value)| ((space, row), value)));
+                damage.extend(page.damage);
+            }
+            Ok(Inspection { rows, damage, has_unknown_loss: engine.lost().is_some() })
+        };
+        self.open_engine(&copy).and_then(read).unwrap_or_else(|error| {
+            self.violations
+                .lock()
+                .push(format!("the engine does not open after {fault:?}: {error}"));
+            Inspection { rows: Rows::new(), damage: Vec::new(), has_unknown_loss: true }
+        })
+    }
+
+    /// Returns the differences between the engine and the model found since the last call.
+    pub fn take_violations(&self) -> Vec<String> {
+        std::mem::take(&mut self.violations.lock())
+    }
+
+    fn open_engine(&self, fs: &MemoryFs) -> Result<EngineStore, StoreError> {
+        EngineStore::open_in(Arc::new(fs.clone()), self.settings)
+    }
+
+    /// Draws a file and an offset in it, skipping preallocated zeros and files that were set aside.
+    fn draw_position(&mut self) -> Option<(String, usize)> {
+        let mut by_type: BTreeMap<String, Vec<(String, usize)>> = BTreeMap::new();
+        for (name, bytes) in self.fs.files("") {
+            let is_set_aside = name.starts_with("damaged-") || name.starts_with("unreplayed-");
+            if let Some(last) = bytes.iter().rposition(|byte| *byte != 0).filter(|_| !is_set_aside)
+            {
+                by_type.entry(file_type(&name).to_owned()).or_default().push((name, last + 1));
+            }
+        }
+        let types: Vec<_> = by_type.values().collect();
+        let files = types.get(self.random.below(types.len().max(1) as u64) as usize)?;
+        let (name, length) = self.random.of(files);
+        Some((name, self.random.below(length as u64) as usize))
+    }
+}
+
+fn file_type(name: &str) -> &str {
+    name.trim_end_matches(|letter: char| letter.is_ascii_digit() || letter == '-')
+}
+
+fn rows_in(model: &MemoryStore, space: Space) -> Vec<(Bytes, Bytes)> {
+    model.scan(space, b"", None, usize::MAX).expect("the model does not fail")
+}
+
+fn all_rows(model: &MemoryStore) -> Rows {
+    let rows = |space| rows_in(model, space).into_iter().map(move |(k, v)| ((space, k), v));
+    Space::ALL.into_iter().flat_map(rows).collect()
+}
+
+/// The store that the node uses.
+struct CheckedStore {
+    /// `None` once the node has ended. Its remaining tasks must not touch the files.
+    engine: RwLock<Option<EngineStore>>,
+    model: Arc<MemoryStore>,
+    violations: Arc<Mutex<Vec<String>>>,
+}
+
+impl CheckedStore {
+    fn with<T, E: From<StoreError>>(
+        &self,
+        action: impl FnOnce(&EngineStore) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let engine = self.engine.read();
+        action(engine.as_ref().ok_or_else(|| StoreError("the node has ended".into()))?)
+    }
+
+    fn maintain(&self, steps: usize) -> Result<(), StoreError> {
+        for _ in 0..steps {
+            if !self.with(EngineStore::maintain)? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn check(&self, is_equal: bool, space: Space, row: &[u8]) {
+        if !is_equal {
+            let row = row.escape_ascii();
+            let text = format!("a read of {space:?} at {row} is wrong and reported no damage");
+            self.violations.lock().push(text);
+        }
+    }
+
+    /// Makes the selected rows of the model what the engine now returns for them.
+    fn adopt_engine_rows(&self, selects: impl Fn(Space, &[u8]) -> bool) -> Result<(), StoreError> {
+        let mut writes = Vec::new();
+        for space in Space::ALL {
+            let page = self.with(|engine| engine.read_page(space, b"", None, usize::MAX))?;
+            let is_damaged = |row: &Bytes| page.damage.iter().any(|one| one.covers(space, row));
+            let mut rows: BTreeMap<Bytes, Option<Bytes>> = BTreeMap::new();
+            for (row, _) in rows_in(&self.model, space) {
+                if !is_damaged(&row) || self.with(|engine| engine.read(space, &row)) == Ok(None) {
+                    rows.insert(row, None);
+                }
+            }
+            rows.extend(page.rows.iter().map(|(row, value)| (row.clone(), Some(value.clone()))));
+            let rows = rows.into_iter().filter(|(row, _)| selects(space, row));
+            writes.extend(rows.map(|(row, value)| Write { space, row, value }));
+        }
+        self.model.apply(&writes)?;
+        self.sync()
+    }
+}
+
+impl Store for CheckedStore {
+    fn get(&self, space: Space, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        Ok(self.read(space, row)?)
+    }
+
+    fn scan(
+        &self,
+        space: Space,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
+        let rows = self.with(|engine| engine.scan(space, prefix, after, limit))?;
+        self.check(rows == self.model.scan(space, prefix, after, limit)?, space, prefix);
+        Ok(rows)
+    }
+
+    fn read(&self, space: Space, row: &[u8]) -> Result<Option<Bytes>, ReadError> {
+        let value = self.with(|engine| engine.read(space, row))?;
+        self.check(value == self.model.get(space, row)?, space, row);
+        Ok(value)
+    }
+
+    fn read_page(
+        &self,
+        space: Space,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<Page, StoreError> {
+        let page = self.with(|engine| engine.read_page(space, prefix, after, limit))?;
+        if page.damage.is_empty() {
+            self.check(page.rows == self.model.scan(space, prefix, after, limit)?, space, prefix);
+        }
+        Ok(page)
+    }
+
+    fn damage(&self) -> Vec<Damage> {
+        self.engine.read().as_ref().map(Store::damage).unwrap_or_default()
+    }
+
+    fn damage_found(&self) -> u64 {
+        self.engine.read().as_ref().map_or(0, Store::damage_found)
+    }
+
+    fn resolve_damage(&self, ids: &[u64]) -> Result<(), StoreError> {
+        let mut resolved = self.damage();
+        resolved.retain(|damage| ids.contains(&damage.id));
+        self.with(|engine| engine.resolve_damage(ids))?;
+        self.adopt_engine_rows(|space, row| resolved.iter().any(|one| one.covers(space, row)))
+    }
+
+    fn verify(&self, budget_bytes: u64) -> Result<Verified, StoreError> {
+        self.with(|engine| engine.verify(budget_bytes))
+    }
+
+    fn apply(&self, writes: &[Write]) -> Result<(), StoreError> {
+        self.with(|engine| engine.apply(writes))?;
+        self.model.apply(writes)
+    }
+
+    fn sync(&self) -> Result<(), StoreError> {
+        self.with(EngineStore::sync)?;
+        self.model.sync()?;
+        self.maintain(2)
+    }
+
+    fn lost(&self) -> Option<String> {
+        self.engine.read().as_ref().and_then(Store::lost)
+    }
+
+    fn rows(&self, space: Space) -> u64 {
+        self.engine.read().as_ref().map_or(0, |engine| engine.rows(space))
+    }
+
+    fn disk_bytes(&self) -> u64 {
+        0
+    }
+
+    fn room(&self) -> Option<Room> {
+        self.model.room()
+    }
+
+    fn reclaim(&self) {
+        self.engine.read().iter().for_each(Store::reclaim);
+    }
+
+    fn snapshot(&self) -> Arc<dyn Snapshot> {
+        self.engine.read().as_ref().map_or_else(|| self.model.snapshot(), Store::snapshot)
+    }
+}
