@@ -35,8 +35,20 @@ pub enum Exit {
     Unwritten = 13,
     /// A lock was lost while its command ran.
     LockLost = 14,
+    /// A revision or log offset is not in the history of the key or log.
+    PositionLost = 15,
+    /// Log entries were trimmed before the reader saw them.
+    PositionTrimmed = 16,
     /// Interrupted from the keyboard.
     Interrupted = 130,
+}
+
+impl Exit {
+    /// Returns true if a command that follows a key or log must end instead of trying again.
+    #[must_use]
+    pub fn is_permanent(self) -> bool {
+        matches!(self, Exit::Refused | Exit::PositionLost | Exit::PositionTrimmed)
+    }
 }
 
 /// An error on its way to the user: the number, what happened, and what to do about it.

@@ -204,6 +204,8 @@ fn advice_on(failure: &Failure, asked: Asked) -> (Exit, String) {
         E::ConditionNotMet | E::NotANumber | E::TokenTooOld => (Exit::Conflict, ""),
         E::TransactionAborted => (Exit::Conflict, "the same again; a longer --timeout"),
         E::OutcomeForgotten => (Exit::Other, ""),
+        E::PositionLost => (Exit::PositionLost, ""),
+        E::PositionTrimmed => (Exit::PositionTrimmed, ""),
         E::SessionNotSatisfied => (Exit::QuorumNotMet, ""),
         E::NothingThere => (Exit::NotFound, ""), // and nothing need be done
         E::ContextMalformed => (Exit::Refused, "copy the whole context from atoll get KEY -o json"),
@@ -333,6 +335,8 @@ mod tests {
             (E::TokenTooOld, 8, done),
             (E::TransactionAborted, 8, told),
             (E::NotANumber, 8, done),
+            (E::PositionLost, 15, done),
+            (E::PositionTrimmed, 16, done),
             (E::WriteQuorumNotMet, 6, told),
             (E::ReadQuorumNotMet, 6, told),
             (E::NoOwnerReachable, 6, told),

@@ -75,7 +75,8 @@ Start here:
 Exit codes: 0 ok, 1 other, 2 refused and nothing changed, 3 not found, 4 cannot connect, 5 degraded,
 6 quorum not met or ring frozen, 7 timeout, 8 refused because of what is stored, 9 regression,
 10 node stopped by a storage error, 11 a promise was broken, 12 node was removed from the ring,
-13 done, but the output could not be written, 14 a lock was lost, 130 interrupted.")]
+13 done, but the output could not be written, 14 a lock was lost,
+15 a revision or log offset was lost, 16 log entries were trimmed, 130 interrupted.")]
 pub struct Cli<C: Subcommand> {
     /// How to print
     #[arg(short, long, global = true, value_enum, default_value_t, value_name = "FORMAT")]

@@ -8,7 +8,7 @@ use atoll_wire::limits::VALUE_BYTES_MAX;
 use clap::{Args, Subcommand};
 
 use crate::{
-    exit::{Exit, Failed, Result},
+    exit::{Failed, Result},
     output::{self, Format, object},
     reading,
     receipt::{self, Asked},
@@ -73,9 +73,10 @@ pub struct Which {
 /// From where on.
 #[derive(Args)]
 pub struct From {
-    /// The last entry that was seen
-    #[arg(long, value_name = "NUMBER", default_value_t = 0)]
-    after: u64,
+    /// The last entry that was seen. Exits 15 if the log has no such entry, and 16 if later entries
+    /// were trimmed [default: start at the oldest entry]
+    #[arg(long, value_name = "NUMBER")]
+    after: Option<u64>,
 
     /// End after so many entries
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
@@ -131,7 +132,8 @@ async fn append(log: &Log<'_>, value: &str, format: Format) -> Result<()> {
 }
 
 async fn read(log: &Log<'_>, from: &From, format: Format) -> Result<()> {
-    let (mut after, mut left) = (from.after, from.count.unwrap_or(u64::MAX));
+    let mut after = position(log, from.after).await.map_err(unread)?;
+    let mut left = from.count.unwrap_or(u64::MAX);
     let last = log.read(after, 0).await.map_err(unread)?.last;
     while left > 0 && after < last && stdio::is_open() {
         let page = log.read(after, at_once(left)).await.map_err(unread)?;
@@ -149,7 +151,7 @@ async fn follow(log: &Log<'_>, from: &From, format: Format) -> Result<()> {
     let mut is_live = true;
     while left > 0 && stdio::is_open() {
         let page = tokio::select! { biased;
-            page = log.wait(after, at_once(left)) => page,
+            page = async { log.wait(position(log, after).await?, at_once(left)).await } => page,
             () = stdio::closed() => break,
         };
         match page {
@@ -158,11 +160,11 @@ async fn follow(log: &Log<'_>, from: &From, format: Format) -> Result<()> {
                     output::warn("the log is followed again");
                 }
                 page.entries.iter().for_each(|entry| show(entry, format));
-                (after, left) = (page.after, left - page.entries.len() as u64);
+                (after, left) = (Some(page.after), left - page.entries.len() as u64);
             }
             Err(error) => {
                 let failed = unread(error);
-                if failed.exit == Exit::Refused {
+                if failed.exit.is_permanent() {
                     return Err(failed);
                 }
                 if std::mem::replace(&mut is_live, false) {
@@ -174,6 +176,14 @@ async fn follow(log: &Log<'_>, from: &From, format: Format) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Returns the given position, or else the one before the oldest entry.
+async fn position(log: &Log<'_>, after: Option<u64>) -> Result<u64, RequestError> {
+    match after {
+        Some(after) => Ok(after),
+        None => log.start().await,
+    }
 }
 
 /// Entries read at once.

@@ -42,7 +42,8 @@ pub struct Args {
     #[arg(long, value_name = "NAME")]
     bucket: String,
 
-    /// Only what is newer than this revision; 0: than no value at all
+    /// Only what is newer than this revision; 0: than no value at all. A revision belongs to one
+    /// key; the command exits 15 if the key has not reached it
     #[arg(long, value_name = "REVISION")]
     since: Option<u64>,
 
@@ -57,6 +58,12 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args, cluster: Option<&str>, format: Format) -> Result<()> {
+    if args.keys.len() > 1 && args.since.is_some_and(|revision| revision > 0) {
+        return Err(Failed::refused(
+            "--since takes a revision of one key, but several keys were given",
+        )
+        .hint("run one watch per key, or leave out --since to get the current values first"));
+    }
     let client = connect(cluster).await?;
     let options = Options { bucket: Some(args.bucket), ..Options::default() };
     let unanswered = |error| receipt::failure(Asked::ReadAgreed, &error);
@@ -92,7 +99,7 @@ pub async fn run(args: Args, cluster: Option<&str>, format: Format) -> Result<()
             }
             Err(error) => {
                 let failed = receipt::failure(Asked::ReadAgreed, error);
-                if failed.exit == Exit::Refused {
+                if failed.exit.is_permanent() {
                     return Err(failed);
                 }
                 if was_live {

@@ -35,6 +35,7 @@ use crate::{
 
 pub mod file;
 pub mod restore;
+pub mod revision_floor;
 pub mod set;
 
 /// Bytes of a page, unless a single row has more.

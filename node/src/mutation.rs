@@ -119,6 +119,16 @@ pub enum Mutation {
     WatchRepeats,
     /// What a node has shown of a watched key is never replaced.
     WatchKeepsFirst,
+    /// The revision floor stays where it is when the loss of strong keys is accepted.
+    ReuseLostRevisions,
+    /// The revision floor stays where it is when a bucket is re-created.
+    ReuseDroppedRevisions,
+    /// A node does not report how far its revisions are above the floor.
+    ForgetHighWater,
+    /// The conditions with which logs allocate and write entries ignore the revision floor.
+    ReuseLogOffsets,
+    /// A watch waits silently on a revision that the key has not reached.
+    WatchLostRevision,
     /// A tombstone is removed after a while, whoever has it.
     GracePeriod,
     /// A tombstone is removed when some of its events are under the floor.
@@ -151,7 +161,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All of them.
-    pub const ALL: [Mutation; 69] = [
+    pub const ALL: [Mutation; 74] = [
         Mutation::SkipFsync,
         Mutation::ReuseDot,
         Mutation::DotOutsideTurn,
@@ -207,6 +217,11 @@ impl Mutation {
         Mutation::IgnoreToken,
         Mutation::WatchRepeats,
         Mutation::WatchKeepsFirst,
+        Mutation::ReuseLostRevisions,
+        Mutation::ReuseDroppedRevisions,
+        Mutation::ForgetHighWater,
+        Mutation::ReuseLogOffsets,
+        Mutation::WatchLostRevision,
         Mutation::GracePeriod,
         Mutation::CollectPartlyCovered,
         Mutation::IgnoreHints,

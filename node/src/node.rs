@@ -40,6 +40,7 @@ use crate::{
         LocalReplica, buckets,
         lifecycle::{Lifecycle, Past},
         permissions::Permissions,
+        strong::revision_floor,
         trees::{self, TreeName},
     },
     request::{
@@ -272,6 +273,7 @@ impl Node {
         self.tasks.spawn(rebalancer::watch(self.rebalance.clone()));
         self.tasks.spawn(identity::watch(self.membership.clone()));
         self.tasks.spawn(trees::grow(self.replica.clone()));
+        self.tasks.spawn(revision_floor::maintain(self.replica.clone()));
         self.tasks.spawn(quarantine::watch(self.replica.clone()));
         self.tasks.spawn(rebalance::copy::watch(self.rebalance.clone()));
         self.tasks.spawn(rebalance::clean::watch(self.rebalance.clone()));

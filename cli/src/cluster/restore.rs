@@ -13,7 +13,7 @@ use std::{
     sync::Arc,
 };
 
-use atoll_client::{Client, NodeId, Profile};
+use atoll_client::{Client, LockNumber, NodeId, Profile, bucket::RevisionFloor};
 use atoll_node::{
     NodeConfig,
     backup::{
@@ -71,6 +71,23 @@ pub struct RestoreArgs {
     /// Move data that is there out of the way, beside the data directory
     #[arg(long)]
     pub set_aside: bool,
+
+    /// When the whole cluster is restored, continue above this revision, log offset or fencing
+    /// token. Needed if an earlier restore left no record here and its clock may have been ahead
+    /// of this one [default: from the backup and the records of earlier restores]
+    #[arg(long, value_name = "NUMBER", value_parser = parse_revision)]
+    pub highest_revision: Option<u64>,
+}
+
+/// Parses a revision, a log offset or a fencing token, and returns the revision.
+fn parse_revision(text: &str) -> Result<u64, String> {
+    let number: u64 = text.parse().map_err(|_| "expected a non-negative integer".to_owned())?;
+    let revision = LockNumber::revision_of(number).unwrap_or(number);
+    let max = RevisionFloor::REVISION_MAX - RevisionFloor::RESTORE_GAP;
+    if revision > max {
+        return Err(format!("expected a revision of at most {max}, or a fencing token of one"));
+    }
+    Ok(revision)
 }
 
 /// Runs the command.
@@ -87,13 +104,17 @@ async fn one_node(args: &RestoreArgs, set: &BackupSet, path: &Path, format: Form
     let config = NodeConfig::load(path)
         .map_err(|error| refused(error.to_string()).hint("--config with the node's settings"))?;
     let extent = if args.whole_cluster { Extent::WholeCluster } else { Extent::OneNode };
+    if args.highest_revision.is_some() && !args.whole_cluster {
+        return Err(refused("--highest-revision applies only to a whole-cluster restore".into())
+            .hint("leave it out: a single node gets the revision floor from the others"));
+    }
     check(set, &config, extent, args.set_aside)?;
     ask_the_others(set, &config, extent).await?;
     make_room(&config, args.set_aside)?;
     if args.whole_cluster {
         expect_data(&config)?;
     }
-    let restored = restore(set, &config, extent).await?;
+    let restored = restore(set, &config, extent, args).await?;
     let done = vec![(config, restored)];
     say(set, None, &done, format);
     if format == Format::Table {
@@ -206,7 +227,12 @@ pub fn expect_data(config: &NodeConfig) -> Result<()> {
 }
 
 /// Restores the data directory of one node and shows a progress bar.
-pub async fn restore(set: &BackupSet, config: &NodeConfig, extent: Extent) -> Result<Restored> {
+pub async fn restore(
+    set: &BackupSet,
+    config: &NodeConfig,
+    extent: Extent,
+    args: &RestoreArgs,
+) -> Result<Restored> {
     let node = config.node;
     let style =
         ProgressStyle::with_template("{msg} {bar:30} {human_pos} of {human_len} rows  {eta}");
@@ -215,6 +241,7 @@ pub async fn restore(set: &BackupSet, config: &NodeConfig, extent: Extent) -> Re
     progress.set_message(node.to_string());
     let restored = async {
         let plan = Restore::plan(set, config, extent)?;
+        let plan = plan.above_revision(args.highest_revision.unwrap_or(0));
         plan.run(|rows| progress.set_position(rows)).await
     };
     let restored = restored.await;
@@ -238,17 +265,32 @@ pub fn say(
             directory: &config.data,
         }
     });
+    let floors = || done.iter().filter_map(|(_, restored)| restored.revision_floor);
+    let revision_floor = floors().map(|raised| raised.floor).max();
+    if let Some(floor) = revision_floor
+        && floors().any(|raised| !raised.is_recorded_in_backup)
+    {
+        output::warn(format_args!(
+            "cannot record the revision floor in the backup directory; if you restore this cluster \
+             again on other hosts, pass --highest-revision {floor}"
+        ));
+    }
     let document = object! {
         schema: "atoll.cluster-restore/v1",
         cluster: manifest.cluster.to_string(),
         taken: &manifest.taken,
         ?testnet: testnet,
+        ?revision_floor: revision_floor,
         nodes: nodes.collect::<Vec<_>>(),
     };
     let names: Vec<String> = done.iter().map(|(config, _)| config.node.to_string()).collect();
     let rows: u64 = done.iter().map(|(_, restored)| restored.rows).sum();
     let (nodes, taken) = (names.join(", "), &manifest.taken);
     let said = format!("\x1b[1mrestored\x1b[0m {nodes}, {rows} rows, as of {taken}");
+    let said = match revision_floor {
+        Some(floor) => format!("{said}; revisions and log offsets continue above {floor}"),
+        None => said,
+    };
     output::answer(format, &document, names.join("\n"), said);
 }
 
@@ -275,6 +317,9 @@ fn failed(node: NodeId, error: &RestoreError) -> Failed {
         RestoreError::File(_) | RestoreError::OtherFile { .. } | RestoreError::ForeignRow { .. } => {
             failed.hint("another copy of this backup, or an earlier one")
         }
+        RestoreError::FloorRecord { .. } => failed.hint(
+            "remove that file, and pass the highest revision or token issued with --highest-revision",
+        ),
         RestoreError::Directory(DirectoryError::Format { .. }) => failed,
         RestoreError::Directory(_) => failed.hint(format!("stop {node}, then the same again")),
         RestoreError::View { .. }

@@ -31,6 +31,7 @@ mod names;
 mod node_faults;
 mod outage;
 mod output;
+mod positions;
 mod redis;
 mod refusals;
 mod remains;

@@ -118,6 +118,19 @@ pub enum RequestError {
 }
 
 impl RequestError {
+    /// Builds a refusal that the client has determined itself, under one of the cluster's codes.
+    pub(crate) fn refused(code: ErrorCode, detail: String) -> Self {
+        RequestError::Failed(Box::new(Failure::refused(code, detail)))
+    }
+
+    /// Returns the error code, if the request was rejected with one.
+    pub fn code(&self) -> Option<ErrorCode> {
+        match self {
+            RequestError::Failed(failure) => Some(failure.code),
+            _ => None,
+        }
+    }
+
     /// The kind of the error in one or two words: the cluster's own word if it answered.
     pub fn word(&self) -> &'static str {
         match self {

@@ -1,7 +1,7 @@
 //! Listing the keys of a bucket, a page at a time.
 
 use atoll_ring::Token;
-use atoll_wire::{List, PageToken, Reply, Request, limits::LIST_KEYS_MAX};
+use atoll_wire::{ErrorCode, List, PageToken, Reply, Request, limits::LIST_KEYS_MAX};
 use bytes::Bytes;
 
 use crate::{Client, Options, RequestError, request::nonsense};
@@ -40,11 +40,15 @@ impl Client {
         options: &Options,
     ) -> Result<(Vec<Bytes>, u64), RequestError> {
         let bucket = self.bucket(options).await?.id;
-        let token = Token(cursor.saturating_mul(1 << CURSOR_SHIFT));
-        let from = PageToken::at(self.view().partition(token).0, token.0).encode(bucket, b"");
+        let scope = PageToken::scope(self.view().cluster(), bucket);
+        let token = Token(cursor.checked_mul(1 << CURSOR_SHIFT).ok_or_else(|| {
+            let detail = format!("no listing returns the cursor {cursor}; start again at 0");
+            RequestError::refused(ErrorCode::BadPage, detail)
+        })?);
+        let from = PageToken::at(self.view().partition(token).0, token.0).encode(scope, b"");
         let mut page = self.keys(b"", Some(&from), limit.max(CURSOR_KEYS_MIN), options).await?;
         let Some(next) = page.next else { return Ok((page.keys, 0)) };
-        let next = PageToken::decode(&next, bucket, b"").map_err(|error| {
+        let next = PageToken::decode(&next, scope, b"").map_err(|error| {
             RequestError::Nonsense { node: "the coordinator".into(), reason: error.to_string() }
         })?;
         let next = next.token(page.partitions) >> CURSOR_SHIFT;

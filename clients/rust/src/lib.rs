@@ -44,7 +44,7 @@ pub use atoll_antientropy::{
     Actor, Context, ContextToken, Dot, Field, FieldChange, Increment, Kind, Operation, Reading,
     Sibling,
 };
-pub use atoll_paxos::Condition;
+pub use atoll_paxos::{Condition, LockNumber};
 pub use atoll_ring::{Because, Consistency, Level, Loss, NodeId, QuorumRequest, Tolerance, View};
 pub use atoll_wire::{
     Agreement, BucketChanged, BucketId, Deed, Dump, Dumped, DumpedRow, Effect, ErrorCode, Expected,

@@ -295,8 +295,7 @@ impl Lock<'_> {
     /// The lock is ours from now on.
     fn taken(mut self) -> Result<Self, LockError> {
         let Some(token) = self.number.token(self.revision) else {
-            let why =
-                "the lock's revision is too great for a token: a node's clock was centuries ahead";
+            let why = "the revision of the lock is too large for a 64-bit fencing token";
             return Err(RequestError::Limit(why.into()).into());
         };
         self.holder.token = token;

@@ -388,6 +388,8 @@ pub(crate) fn only_there(code: ErrorCode) -> bool {
         | ErrorCode::ConditionNotMet
         | ErrorCode::NotANumber
         | ErrorCode::TokenTooOld
+        | ErrorCode::PositionLost
+        | ErrorCode::PositionTrimmed
         | ErrorCode::TransactionAborted
         | ErrorCode::OutcomeForgotten
         | ErrorCode::DeadlinePassed

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::sleep;
 
-use crate::{Client, NodeId, Options, ReadReply, RequestError};
+use crate::{Client, ErrorCode, NodeId, Options, ReadReply, RequestError};
 
 /// How long a node is asked to wait for something newer. A node that is gone without a word is noticed after that.
 const WAIT: Duration = Duration::from_secs(10);
@@ -63,6 +63,9 @@ impl Watch<'_> {
     ///
     /// # Errors
     /// Nobody can say at the moment what there is. The next call asks again, after a pause.
+    ///
+    /// [`ErrorCode::PositionLost`] means that the last revision seen is no longer in the key's
+    /// history. The next call then returns the current state, whose revision is lower.
     pub async fn next(&mut self) -> Result<ReadReply, RequestError> {
         // a sleep of no time lasts until the timer's next millisecond
         if !self.pause.is_zero() {
@@ -77,6 +80,10 @@ impl Watch<'_> {
                 ..self.options.clone()
             };
             let found = self.client.read_newer(&self.key, self.seen, &options).await;
+            if found.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::PositionLost)) {
+                self.seen = None;
+                return found;
+            }
             // another node may not refuse; a lost connection is told
             if options.via != self.options.via && matches!(found, Err(RequestError::Failed(_))) {
                 continue;

@@ -178,6 +178,8 @@ impl Record {
                 .as_ref()
                 .is_some_and(|value| Condition::value(value) == request.condition),
             Condition::AtLeast(least) => self.number().is_some_and(|number| number >= least),
+            // Only `Condition::at_floor` can evaluate these.
+            Condition::AtLeastFloor | Condition::UnusedSince(_) => false,
         };
         match self.after(&request.change) {
             _ if !is_met => (Outcome::NotMet { revision }, None),

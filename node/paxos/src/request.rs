@@ -93,9 +93,27 @@ pub enum Condition {
     Value([u8; 32]),
     /// The value is a number, and not below this one. No value is 0.
     AtLeast(i64),
+    /// The value is a number that is not below the cluster's revision floor. No value is 0. A log
+    /// allocates offsets under this condition, so that it never reuses one from a lost history.
+    AtLeastFloor,
+    /// The key was never written, and the cluster's revision floor is not above this number. A log
+    /// writes an entry under this condition, with the entry's offset as the number.
+    UnusedSince(u64),
 }
 
 impl Condition {
+    /// Replaces a condition on the revision floor with the equivalent condition on the key alone.
+    /// The proposer calls this before each round, with the floor that it knows.
+    #[must_use]
+    pub fn at_floor(self, floor: u64) -> Condition {
+        match self {
+            Condition::AtLeastFloor => Condition::AtLeast(i64::try_from(floor).unwrap_or(i64::MAX)),
+            Condition::UnusedSince(number) if floor <= number => Condition::Revision(0),
+            Condition::UnusedSince(_) => Condition::Revision(u64::MAX),
+            other => other,
+        }
+    }
+
     /// There is this value. It travels as its hash: blake3, 32 bytes.
     #[must_use]
     pub fn value(value: &[u8]) -> Condition {

@@ -6,9 +6,9 @@
 //!     └─ the revision at which the lock was taken
 //! ```
 //!
-//! Revisions go on from the clock, in microseconds, once a node has lost its memory. That takes 51 bits, so a token cannot stay
-//! below 2^53. The lock number comes last for that reason: a system that rounds tokens to floating point still tells two holders
-//! apart (until the year 2084). A token fits a signed 64-bit integer until 2230.
+//! Revisions take up to 53 bits after a restore, so a token cannot stay below 2^53. The lock number
+//! comes last for that reason: a system that rounds tokens to floating point still tells two holders
+//! apart, up to revision 3.6 * 10^15. A token fits a signed 64-bit integer up to revision 8 * 10^15.
 //!
 //! A number below 10^18 names no lock, and is compared by size alone.
 
@@ -30,6 +30,13 @@ impl LockNumber {
     #[must_use]
     pub fn token(self, revision: u64) -> Option<u64> {
         revision.checked_mul(LOCK_NUMBERS)?.checked_add(TOKEN_MIN + self.0)
+    }
+
+    /// Returns the revision at which the holder of a token took its lock, or `None` if the number is
+    /// too small to name a lock.
+    #[must_use]
+    pub fn revision_of(token: u64) -> Option<u64> {
+        Some(token.checked_sub(TOKEN_MIN)? / LOCK_NUMBERS)
     }
 
     /// Whether two tokens are known to be from different locks.
@@ -73,5 +80,6 @@ mod tests {
         assert!(LockNumber::differs(nightly, token("jobs", "nightly", 42)));
         assert!(!LockNumber::differs(nightly, 7) && !LockNumber::differs(7, 9));
         assert_eq!(nightly, 1_000_000_000_000_042_098);
+        assert_eq!([nightly, 42].map(LockNumber::revision_of), [Some(42), None]);
     }
 }

@@ -26,6 +26,7 @@ use bytes::Bytes;
 
 use super::{
     file::{FileError, Reader},
+    revision_floor::{self, RaisedFloor},
     set::BackupSet,
 };
 use crate::{
@@ -56,6 +57,8 @@ pub struct Restored {
     pub rows: u64,
     /// The epoch of its view.
     pub epoch: Epoch,
+    /// The new revision floor, if the whole cluster is restored.
+    pub revision_floor: Option<RaisedFloor>,
 }
 
 /// Why nothing was restored. The data directory is as it was.
@@ -127,6 +130,14 @@ pub enum RestoreError {
         /// The file.
         path: PathBuf,
     },
+    /// The record of an earlier restore cannot be read.
+    #[error("cannot read the revision floor of an earlier restore from {}: {reason}", path.display())]
+    FloorRecord {
+        /// The record file.
+        path: PathBuf,
+        /// The cause.
+        reason: String,
+    },
     /// The data directory.
     #[error(transparent)]
     Directory(#[from] DirectoryError),
@@ -148,6 +159,7 @@ pub struct Restore<'a> {
     extent: Extent,
     /// The backup's, with the addresses of now.
     view: View,
+    highest_revision: u64,
 }
 
 impl<'a> Restore<'a> {
@@ -185,7 +197,13 @@ impl<'a> Restore<'a> {
         if found != Some(listen) && (extent == Extent::WholeCluster || found.is_none()) {
             return Err(RestoreError::Address { node, listen, found });
         }
-        Ok(Restore { set, config, extent, view })
+        Ok(Restore { set, config, extent, view, highest_revision: 0 })
+    }
+
+    /// Makes a whole-cluster restore continue above this revision or log offset.
+    #[must_use]
+    pub fn above_revision(self, highest_revision: u64) -> Self {
+        Restore { highest_revision, ..self }
     }
 
     /// The ring as the node will know it, before anything is changed for a cluster that begins again.
@@ -231,7 +249,7 @@ impl<'a> Restore<'a> {
         directory: &Directory,
         mut hear: impl FnMut(u64),
     ) -> Result<Restored, RestoreError> {
-        let Restore { set, config, extent, view } = self;
+        let Restore { set, config, extent, view, .. } = self;
         let store = EngineStore::open_for(config.node, &directory.store())?;
         let mut written = 0;
         let rows = self.read(|writes| {
@@ -248,13 +266,19 @@ impl<'a> Restore<'a> {
             Extent::OneNode => keep(&disk, view, &[]).await,
             Extent::WholeCluster => self.begin_again(&disk).await,
         };
+        let revision_floor = match extent {
+            Extent::OneNode => None,
+            Extent::WholeCluster => {
+                Some(revision_floor::raise(set, config, self.highest_revision, &disk).await)
+            }
+        };
         let why = format!("restored from the backup of {}", set.manifest().taken);
         let lost = meta::write(Bytes::from_static(rows::LOST), why.as_bytes());
         let noted = disk.write(vec![lost], Ack::Durable).done().await;
         disk.close();
         tokio::task::spawn_blocking(move || writer.join()).await.ok();
         noted?;
-        Ok(Restored { rows, epoch: epoch? })
+        Ok(Restored { rows, epoch: epoch?, revision_floor: revision_floor.transpose()? })
     }
 
     /// Goes through the rows of the node, page by page. Returns how many there are.

@@ -51,7 +51,8 @@ async fn try_list(
     list: &List,
     due: Due,
 ) -> Result<Listed, Failure> {
-    let page = PageToken::decode(&list.page, due.bucket, &list.prefix)
+    let scope = PageToken::scope(coordinator.cluster.view().cluster(), due.bucket);
+    let page = PageToken::decode(&list.page, scope, &list.prefix)
         .map_err(|error| Failure::refused(ErrorCode::BadPage, error.to_string()))?;
     let count = coordinator.cluster.view().partitions().count();
     let limit = usize::from(list.limit).clamp(1, LIST_KEYS_MAX);
@@ -86,7 +87,7 @@ async fn try_list(
         }
     }
     Ok(Listed {
-        page: at.encode(due.bucket, &list.prefix),
+        page: at.encode(scope, &list.prefix),
         scanned,
         partitions: (u32::from(at.partition), count),
         keys: Listed::tail(&keys),

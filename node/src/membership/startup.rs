@@ -246,7 +246,7 @@ fn doubt_all(replica: &LocalReplica, why: &str) -> Vec<Write> {
     let seen_to = Write { space: Space::Meta, row: Bytes::from_static(rows::LOST), value: None };
     let mut writes = vec![seen_to];
     writes.extend(outdated);
-    writes.push(replica.steps.leap(replica.clock.wall_ms()));
+    writes.push(replica.steps.note_loss());
     writes.extend(replica.doubt.begin(
         why,
         owned(replica.cluster.id, &replica.cluster.view()),

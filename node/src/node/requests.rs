@@ -9,7 +9,7 @@ use atoll_wire::{
     Pong, Raft, RaftReply, Reply, Request, Right, Role, Roots, ViewReply,
 };
 use futures_util::FutureExt as _;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use super::{Node, heartbeat};
 use crate::{
@@ -29,7 +29,7 @@ use crate::{
     membership::{self, startup},
     rebalance,
     repair::{self, dump},
-    replica::{self, buckets, fence, permissions},
+    replica::{self, buckets, fence, permissions, strong::revision_floor},
     request::{
         Due, failed,
         fair_share::{Share, Turn},
@@ -295,16 +295,26 @@ impl Node {
             }
             Request::Dump(asked) => Answer::Now(dump::dump(&self.replica, &asked)),
             Request::RepairStatus(_) => Answer::Now(Reply::RepairStatus(self.repair.report())),
+            Request::RepairRun(run) if run.accept_loss => self.accept_loss(run.partition, due),
             Request::RepairRun(run) => {
-                if run.accept_loss {
-                    let all = self.view().partitions().all();
-                    let named = |at: &Partition| run.partition.is_none_or(|only| at.0 == only);
-                    tracing::warn!(partition = ?run.partition, "what is left is accepted as all there is");
-                    all.filter(named).for_each(|partition| self.replica.doubt.accept(partition));
-                }
                 Answer::Now(Reply::RepairRun(self.repair.run(run.partition.map(Partition))))
             }
         }
+    }
+
+    /// Accepts that what is left of one partition, or of all, is all there is. The work runs in a
+    /// task of its own, so it completes even if the caller disconnects.
+    fn accept_loss(self: Arc<Self>, partition: Option<u16>, due: Due) -> Answer {
+        let (send, reply) = oneshot::channel();
+        self.tasks.clone().spawn(async move {
+            revision_floor::before_accepting_loss(&self.replica, due.deadline).await;
+            let all = self.view().partitions().all();
+            let named = |at: &Partition| partition.is_none_or(|only| at.0 == only);
+            tracing::warn!(?partition, "what is left is accepted as all there is");
+            all.filter(named).for_each(|partition| self.replica.doubt.accept(partition));
+            let _ = send.send(Reply::RepairRun(self.repair.run(partition.map(Partition))));
+        });
+        Answer::Later(Box::pin(reply.map(|reply| reply.unwrap_or_else(|_| failed(too_late())))))
     }
 }
 

@@ -16,7 +16,7 @@ use crate::{
     cluster::catch_up,
     membership::{ViewAdopter, startup},
     mutation::{self, Mutation},
-    replica::strong::moves,
+    replica::strong::{moves, revision_floor},
     storage::{Space, StoreError, Write, meta, rows},
     threads::Scope,
 };
@@ -128,6 +128,7 @@ impl Node {
                 .filter(lost)
                 .for_each(|at| self.replica.lifecycle.life().leases.forget(at));
         }
+        revision_floor::follow_view(&self.replica, &before, &next);
         let members: Vec<_> =
             next.members().iter().map(|member| (member.id, member.address)).collect();
         self.cluster.transport.follow(&members);

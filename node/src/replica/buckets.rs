@@ -12,6 +12,7 @@
 //!   meta   bucket/<id>    the entry, postcard
 //!          retired/<id>   the N of a dropped bucket that has no entry any more
 //!          access         grants and revocations, postcard
+//!          revision-floor the lower bound for new revisions, and the high-water mark
 //! ```
 
 use std::{
@@ -19,14 +20,14 @@ use std::{
     ops::Range,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
 use atoll_antientropy::Kind;
 use atoll_wire::{
     Access, Ack, BucketId, ErrorCode, Failure,
-    bucket::{Entry, Registry},
+    bucket::{Entry, Registry, RevisionFloor},
 };
 use bytes::Bytes;
 use parking_lot::RwLock;
@@ -53,6 +54,8 @@ pub(crate) struct Buckets {
     access: watch::Sender<Arc<Access>>,
     /// Whether any are strong: most nodes need not look further.
     any_strong: AtomicBool,
+    /// The registry's revision floor, which every change of a strong key reads.
+    revision_floor: AtomicU64,
     /// Something was dropped.
     dropped: Notify,
     gossip: gossip::Gossip,
@@ -63,6 +66,17 @@ struct State {
     digest: u64,
     /// Each N that some bucket has, or had.
     copies: BTreeSet<u8>,
+    /// The revision floor as last queued for the disk.
+    stored_floor: RevisionFloor,
+}
+
+/// Reads the stored revision floor.
+pub(crate) fn stored_revision_floor(disk: &Disk) -> Result<RevisionFloor, StoreError> {
+    let Some(value) = disk.get(Space::Meta, &Bytes::from_static(rows::REVISION_FLOOR))? else {
+        return Ok(RevisionFloor::default());
+    };
+    RevisionFloor::decode(&meta::open(rows::REVISION_FLOOR, &value)?)
+        .ok_or_else(|| StoreError("the stored revision floor is malformed".into()))
 }
 
 fn all_copies(registry: &Registry) -> BTreeSet<u8> {
@@ -96,12 +110,16 @@ impl Buckets {
                 .map_err(|error| StoreError(format!("the kept grants cannot be read: {error}")))?;
             registry.set_access(access);
         }
+        let stored_floor = stored_revision_floor(&disk)?;
+        registry.raise_revision_floor(stored_floor);
+        let revision_floor = AtomicU64::new(stored_floor.floor);
         let digest = registry.digest();
         let (dropped, gossip) = (Notify::new(), gossip::Gossip::default());
         let (access, _) = watch::channel(registry.access().clone());
         let any_strong = AtomicBool::new(has_strong(&registry));
-        let state = RwLock::new(State { copies: all_copies(&registry), registry, digest });
-        Ok(Buckets { disk, state, access, any_strong, dropped, gossip })
+        let state =
+            RwLock::new(State { copies: all_copies(&registry), registry, digest, stored_floor });
+        Ok(Buckets { disk, state, access, any_strong, revision_floor, dropped, gossip })
     }
 
     /// Who may use the buckets, as it changes.
@@ -170,6 +188,24 @@ impl Buckets {
         self.any_strong.load(Ordering::Relaxed)
     }
 
+    /// Returns the number that every new revision must exceed.
+    pub(crate) fn revision_floor(&self) -> u64 {
+        self.revision_floor.load(Ordering::Relaxed)
+    }
+
+    /// Raises the revision floor to the value that `change` returns, if any. Writes that are queued
+    /// later become durable no earlier than the new floor.
+    pub(crate) fn change_revision_floor(
+        &self,
+        change: impl FnOnce(RevisionFloor) -> Option<RevisionFloor>,
+    ) {
+        let mut state = self.state.write();
+        if let Some(floor) = change(state.registry.revision_floor()) {
+            state.registry.raise_revision_floor(floor);
+            drop(self.keep(&mut state, &[]));
+        }
+    }
+
     /// In one number what is known.
     pub(crate) fn digest(&self) -> u64 {
         self.read(|state| state.digest)
@@ -232,12 +268,19 @@ impl Buckets {
             is_other
         };
         let access_changed = self.access.send_if_modified(is_other);
-        if changed.is_empty() && !access_changed {
+        let floor = state.registry.revision_floor();
+        let floor_changed = std::mem::replace(&mut state.stored_floor, floor) != floor;
+        if changed.is_empty() && !access_changed && !floor_changed {
             return self.disk.settled();
         }
         let mut writes = Vec::with_capacity(changed.len() + 1);
         if access_changed {
             writes.push(meta::write(Bytes::from_static(rows::ACCESS), &access.encode()));
+        }
+        if floor_changed {
+            tracing::info!(floor.floor, floor.high_water, "revision floor");
+            writes.push(meta::write(Bytes::from_static(rows::REVISION_FLOOR), &floor.encode()));
+            self.revision_floor.store(floor.floor, Ordering::Relaxed);
         }
         for id in changed {
             let Some(entry) = state.registry.entry(*id) else {

@@ -4,6 +4,7 @@
 //! ```text
 //!   owner.rs     what an owner accepts, promises and reports
 //!   moves.rs     which owner copies from which while a partition moves
+//!   revision_floor.rs  when revisions skip ahead, so that none is reused after data loss
 //!   steps.rs     the highest step and round that this node has seen
 //!   watches.rs   the keys on which clients wait for a change
 //! ```
@@ -21,6 +22,7 @@ use crate::{
 
 pub(crate) mod moves;
 pub(crate) mod owner;
+pub(crate) mod revision_floor;
 pub(crate) mod steps;
 pub(crate) mod watches;
 

@@ -172,7 +172,7 @@ pub fn retired(id: BucketId) -> Bytes {
 /// only, and a restored node begins another.
 pub fn is_of_any_life(row: &[u8]) -> bool {
     [BUCKET, RETIRED, PASSED, DOUBT, FLOOR].iter().any(|begin| row.starts_with(begin))
-        || [VIEW, ACCESS].contains(&row)
+        || [VIEW, ACCESS, REVISION_FLOOR].contains(&row)
 }
 
 /// What the names of all floors begin with.
@@ -207,7 +207,9 @@ pub const LOST: &[u8] = b"lost";
 pub const OUTDATED: &[u8] = b"view-outdated";
 /// The number under which the node votes on the membership log; none = it has lost its votes and needs another.
 pub const VOTER: &[u8] = b"voter";
-/// The step above which strong keys go on after a loss; none = 0.
+/// The cluster's revision floor and high-water mark; none = 0.
+pub const REVISION_FLOOR: &[u8] = b"revision-floor";
+/// Whether the revision floor must still be raised for data that this node has lost.
 pub const STEPS: &[u8] = b"steps";
 /// The round of which, and of all later ones, the node has promised no ballot of a strong key; none = 0.
 pub const ROUNDS: &[u8] = b"rounds";

@@ -34,7 +34,7 @@ use crate::{
     replica::{
         LocalReplica, fence,
         place::Place,
-        strong::{Kept, owner},
+        strong::{Kept, owner, revision_floor},
     },
     request::{Due, HOP_LIMIT, trace::Traced},
     storage::{commit::Ticket, summary::Summary},
@@ -381,9 +381,13 @@ impl<'a> Round<'a> {
             return Err(Stop::Again);
         }
         let base = base.record()?;
-        let wishes: Vec<Wish> =
-            self.batch.iter().filter_map(|waiting| waiting.wish.clone()).collect();
-        let heard = strong.replica.steps.heard();
+        let floor = revision_floor::for_key(&strong.replica, place)?;
+        let log_floor = if mutation::is_on(Mutation::ReuseLogOffsets) { 0 } else { floor };
+        let wishes = self.batch.iter().filter_map(|waiting| waiting.wish.clone());
+        let wishes: Vec<Wish> = wishes
+            .map(|wish| Wish { condition: wish.condition.at_floor(log_floor), ..wish })
+            .collect();
+        let heard = strong.replica.steps.heard().max(floor);
         let (record, came) =
             strong.homes.with(row, |key| key.home.next(ballot, &base, &wishes, heard));
         strong.replica.steps.hear(record.stamp.step);

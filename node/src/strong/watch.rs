@@ -70,14 +70,20 @@ async fn try_newer(strong: &Arc<Strong>, get: Get, than: u64, due: Due) -> Resul
     let (shown, look) = strong.replica.watches.join(&place.row, than, strong.clock.now())?;
     let changed = strong.replica.watches.changed(&place.row);
     if let Some(look) = look {
-        strong
-            .tasks
-            .spawn_in(place.scope(), follow(strong.clone(), due.bucket, get.key, place.row, look));
+        strong.tasks.spawn_in(
+            place.scope(),
+            follow(strong.clone(), due.bucket, get.key.clone(), place.row, look),
+        );
     }
     let until = due.deadline - ANSWER_EARLY.min(due.deadline - strong.clock.now());
-    let mut is_told = false;
+    let (mut is_told, mut is_verified) = (false, mutation::is_on(Mutation::WatchLostRevision));
     loop {
         let next = changed.notified();
+        let is_ahead = matches!(&*shown.borrow(), Some(Ok(found)) if revision(found) < than);
+        if is_ahead && !is_verified {
+            verify(strong, &get, than, due).await?;
+            is_verified = true;
+        }
         match &*shown.borrow() {
             Some(Ok(found)) if revision(found) > than => return Ok(found.clone()),
             // one from before we came may be over
@@ -93,6 +99,21 @@ async fn try_newer(strong: &Arc<Strong>, get: Get, than: u64, due: Due) -> Resul
         let detail = "the owners have not said in time what there is";
         Err(Failure::refused(ErrorCode::DeadlinePassed, detail))
     })
+}
+
+/// Rejects a revision that the key has not reached. The state that watchers share may merely be
+/// stale, so this takes a linearizable read, which returns at least any revision a client has seen.
+async fn verify(strong: &Arc<Strong>, get: &Get, seen: u64, due: Due) -> Result<(), Failure> {
+    let current = revision(&read::get(strong, Get { newer_than: None, ..get.clone() }, due).await?);
+    if current >= seen {
+        return Ok(());
+    }
+    let detail = format!(
+        "cannot watch from revision {seen}: the key is at revision {current}. The revision was lost \
+         (restore, accepted loss, re-created bucket) or belongs to another key. Discard the value \
+         that you hold and watch again without a revision"
+    );
+    Err(Failure::refused(ErrorCode::PositionLost, detail))
 }
 
 /// Looks at a key for as long as somebody waits for it.

@@ -371,6 +371,10 @@ fn answer(strong: &Strong, wish: &Wish, decided: Decided, tried: bool) -> Result
                 Condition::Absent => "the key was to have no value".into(),
                 Condition::Value(_) => "another value was expected".into(),
                 Condition::AtLeast(least) => format!("a number not below {least} was expected"),
+                Condition::AtLeastFloor => {
+                    "a number not below the revision floor was expected".into()
+                }
+                Condition::UnusedSince(_) => "an unused log offset was expected".into(),
                 Condition::None => String::new(),
             };
             let detail = format!("{wanted}, and {there}; nothing was changed");

@@ -14,12 +14,14 @@ use serde::{Deserialize, Serialize};
 pub mod definition;
 pub mod properties;
 pub mod registry;
+pub mod revision_floor;
 
 /// The kinds of values, as `antientropy` has them.
 pub use atoll_antientropy::Kind;
 pub use definition::{BadDefinition, Creation, Definition, Name};
 pub use properties::{Alteration, Properties, Property};
 pub use registry::{Entry, Refused, Registry, RegistryError, Unresolved, Version};
+pub use revision_floor::RevisionFloor;
 
 /// 16 bytes of blake3 over (name, kind, N, generation).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

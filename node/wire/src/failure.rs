@@ -116,6 +116,11 @@ codes! {
     TransactionAborted = 37, "transaction aborted";
     /// The value of a strong key is no number, or the sum would be none of 64 bits.
     NotANumber = 38, "not a number";
+    /// The revision or log offset is not in the history of the key or log: it was lost by a restore,
+    /// an accepted loss or a dropped bucket, or it was never issued. Resynchronize.
+    PositionLost = 40, "position lost";
+    /// Log entries after the given offset were trimmed before the reader saw them.
+    PositionTrimmed = 41, "position trimmed";
     /// Fewer owners than needed stored the write in time.
     WriteQuorumNotMet = 100, "write quorum not met";
     /// Fewer owners than needed answered the read in time.

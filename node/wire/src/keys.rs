@@ -4,6 +4,7 @@
 //! hold ([`Scan`]), and stops when the page is full or has cost enough. A page ends with a [`PageToken`] that says where the
 //! next one begins; it holds nothing secret and stays good as long as the bucket.
 
+use atoll_ring::ClusterId;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -159,7 +160,9 @@ pub enum PageError {
     #[error("this is no page of a listing; leave it out to begin anew")]
     Malformed,
     /// It belongs to another bucket.
-    #[error("this page belongs to the listing of another bucket; leave it out to begin anew")]
+    #[error(
+        "this page belongs to the listing of another bucket or cluster; leave it out to begin anew"
+    )]
     OtherBucket,
     /// It belongs to another prefix.
     #[error("this page belongs to a listing with another prefix; leave it out to begin anew")]
@@ -189,6 +192,12 @@ impl PageToken {
             Some(token) => u64::from_be_bytes(*token),
             None => ((u128::from(self.partition) << 64) / u128::from(partitions.max(1))) as u64,
         }
+    }
+
+    /// Returns the value to pass as `bucket` to [`Self::encode`] and [`Self::decode`]. Buckets with
+    /// equal definitions have the same ID in every cluster, so the cluster ID is mixed in.
+    pub fn scope(cluster: ClusterId, bucket: BucketId) -> BucketId {
+        BucketId(std::array::from_fn(|index| cluster.0[index] ^ bucket.0[index]))
     }
 
     /// As it travels.

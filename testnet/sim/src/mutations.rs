@@ -89,6 +89,11 @@ pub fn word(mutation: Mutation) -> &'static str {
         Mutation::IgnoreToken => "ignore-token",
         Mutation::WatchRepeats => "watch-repeats",
         Mutation::WatchKeepsFirst => "watch-keeps-first",
+        Mutation::ReuseLostRevisions => "reuse-lost-revisions",
+        Mutation::ReuseDroppedRevisions => "reuse-dropped-revisions",
+        Mutation::ForgetHighWater => "forget-high-water",
+        Mutation::ReuseLogOffsets => "reuse-log-offsets",
+        Mutation::WatchLostRevision => "watch-lost-revision",
         Mutation::GracePeriod => "grace-period",
         Mutation::CollectPartlyCovered => "collect-partly-covered",
         Mutation::IgnoreHints => "ignore-hints",
@@ -160,6 +165,11 @@ pub fn place(mutation: Mutation) -> Where {
         | Mutation::RaiseSince
         | Mutation::OneMajority
         | Mutation::EarlyNotMet
+        | Mutation::ReuseLostRevisions
+        | Mutation::ReuseDroppedRevisions
+        | Mutation::ForgetHighWater
+        | Mutation::ReuseLogOffsets
+        | Mutation::WatchLostRevision
         | Mutation::CopyObeysPromise
         | Mutation::ForgetOutcomeEarly
         | Mutation::TrustView => Where::Story,

@@ -54,7 +54,7 @@ pub async fn run(args: &RestoreArgs, format: Format) -> Result<()> {
         }
         let mut done = Vec::new();
         for config in configs.into_iter().filter(|config| set.node(config.node).is_some()) {
-            let restored = restore(set, &config, Extent::WholeCluster).await?;
+            let restored = restore(set, &config, Extent::WholeCluster, args).await?;
             done.push((config, restored));
         }
         Ok(done)

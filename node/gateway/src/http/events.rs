@@ -11,7 +11,8 @@
 //! ```
 //!
 //! The id is the revision. A browser that has lost the connection comes back with it in `Last-Event-ID`, and misses nothing but what was
-//! replaced meanwhile.
+//! replaced meanwhile. If that revision is no longer in the key's history, the stream carries a
+//! problem with the title `position lost` and then the current state.
 
 use std::{convert::Infallible, time::Duration};
 

@@ -189,7 +189,7 @@ pub(crate) fn status_of_code(code: ErrorCode) -> StatusCode {
         | E::BadBucket => StatusCode::BAD_REQUEST,
         E::NotPermitted | E::FaultsNotAllowed => StatusCode::FORBIDDEN,
         E::UnknownBucket | E::NothingThere => StatusCode::NOT_FOUND,
-        E::BucketDropped => StatusCode::GONE,
+        E::BucketDropped | E::PositionLost | E::PositionTrimmed => StatusCode::GONE,
         E::ValueTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
         E::ConditionNotMet => StatusCode::PRECONDITION_FAILED,
         E::TooManySiblings

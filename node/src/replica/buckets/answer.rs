@@ -23,6 +23,7 @@ use crate::{
         LocalReplica,
         permissions::{self, Permissions},
         stopping,
+        strong::revision_floor,
     },
     request::failed,
     storage::commit::Ticket,
@@ -99,7 +100,13 @@ async fn make(
     }
     let made = replica.buckets.change(|registry| {
         let (bucket, changed) = match change {
-            Change::Create(wanted) => registry.create(wanted, replicas, me)?,
+            Change::Create(wanted) => {
+                let (bucket, is_new) = registry.create(wanted, replicas, me)?;
+                if is_new {
+                    revision_floor::for_new_bucket(replica, registry, wanted);
+                }
+                (bucket, is_new)
+            }
             Change::Alter(bucket, alteration) => {
                 (*bucket, registry.alter(*bucket, alteration, me)?)
             }

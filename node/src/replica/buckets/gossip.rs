@@ -82,7 +82,7 @@ impl Gossip {
 }
 
 /// Tells every other member what is known here. Gives those who know it too now, on stable storage, and those who may not.
-pub(super) async fn tell_all(replica: &LocalReplica, deadline: Instant) -> (Vec<u32>, Vec<u32>) {
+pub(crate) async fn tell_all(replica: &LocalReplica, deadline: Instant) -> (Vec<u32>, Vec<u32>) {
     let registry: Bytes = replica.buckets.registry().encode().into();
     let until = deadline.min(replica.clock.now() + ANSWER_LIMIT);
     let told = replica

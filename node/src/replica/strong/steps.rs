@@ -1,16 +1,16 @@
 //! How far strong keys have come, as this node has heard.
 //!
 //! ```text
-//!   meta   steps    u64   all steps that this node gives out are above this: it has lost memory, and with it later ones
+//!   meta   steps    u64   present after data loss, until the revision floor accounts for the loss
 //!   meta   rounds   u64   this node has promised no ballot of this round, or of a later one
 //! ```
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use atoll_antientropy::{Actor, Context, ContextToken, Event, TokenError};
 use atoll_paxos::Ballot;
 use atoll_ring::Epoch;
-use atoll_wire::{BucketId, ErrorCode, Failure};
+use atoll_wire::{Ack, BucketId, ErrorCode, Failure};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
@@ -25,10 +25,20 @@ const ROUNDS: u64 = 256;
 /// In the place of a bucket in tokens with steps. No bucket has this id.
 const OF_STEPS: BucketId = BucketId([0; 16]);
 
+/// The value of the row `steps` after data loss for which the revision floor was not raised yet.
+const PENDING_LOSS: u64 = 1;
+
+/// The value of the row `steps` that a whole-cluster restore writes, having raised the floor itself.
+pub(crate) const RESTORED: u64 = 2;
+
 /// The greatest step of any strong key, and the greatest round.
 pub(crate) struct Steps {
     heard: AtomicU64,
     rounds: Mutex<u64>,
+    /// The value of the row `steps`, or 0.
+    loss: AtomicU64,
+    /// Whether the floor was raised for an accepted loss or a restore since this node last lost data.
+    is_covered: AtomicBool,
 }
 
 impl Steps {
@@ -39,7 +49,12 @@ impl Steps {
             let value = disk.get(Space::Meta, &row)?;
             value.map_or(Ok(0), |value| meta::open_number(&row, &value))
         };
-        Ok(Steps { heard: noted(rows::STEPS)?.into(), rounds: noted(rows::ROUNDS)?.into() })
+        Ok(Steps {
+            heard: 0.into(),
+            rounds: noted(rows::ROUNDS)?.into(),
+            loss: noted(rows::STEPS)?.into(),
+            is_covered: false.into(),
+        })
     }
 
     pub(crate) fn heard(&self) -> u64 {
@@ -50,12 +65,31 @@ impl Steps {
         self.heard.fetch_max(step, Ordering::Relaxed);
     }
 
-    /// The node has lost memory: revisions that others have seen may be known to nobody any more, if all were set back. So that none is given
-    /// out twice steps go on from the clock, in microseconds: nobody takes a million a second for years. The write belongs into the commit before
-    /// which nothing is answered.
-    pub(crate) fn leap(&self, wall_ms: u64) -> Write {
-        self.hear(wall_ms.saturating_mul(1000));
-        meta::write_number(Bytes::from_static(rows::STEPS), self.heard())
+    /// Records that the node has lost data, for [`super::revision_floor`]. The caller must commit
+    /// the returned write before the node answers anything else.
+    pub(crate) fn note_loss(&self) -> Write {
+        let is_restored = self.loss.load(Ordering::Relaxed) == RESTORED;
+        let loss = if is_restored { 0 } else { PENDING_LOSS };
+        self.is_covered.store(is_restored, Ordering::Relaxed);
+        self.loss.store(loss, Ordering::Relaxed);
+        meta::write_number(Bytes::from_static(rows::STEPS), loss)
+    }
+
+    /// Returns true if the node has lost data and not yet checked whether to raise the floor.
+    pub(crate) fn has_pending_loss(&self) -> bool {
+        self.loss.load(Ordering::Relaxed) == PENDING_LOSS
+    }
+
+    /// Records that the floor accounts for the loss. The raised floor must be queued already.
+    pub(crate) fn clear_pending_loss(&self, disk: &Disk) {
+        self.loss.store(0, Ordering::Relaxed);
+        let write = meta::write_number(Bytes::from_static(rows::STEPS), 0);
+        drop(disk.write(vec![write], Ack::Written));
+    }
+
+    /// Records that the floor covers all that the node has lost. Returns true if it did before.
+    pub(crate) fn mark_covered(&self) -> bool {
+        self.is_covered.swap(true, Ordering::Relaxed)
     }
 
     /// A ballot is about to be promised, in the next commit or later.

@@ -24,7 +24,9 @@ use std::{collections::BTreeMap, sync::Arc};
 use atoll_antientropy::Kind;
 use serde::{Deserialize, Serialize};
 
-use super::{Alteration, BadDefinition, BucketId, Creation, DEFAULT_BUCKET, Definition, Name};
+use super::{
+    Alteration, BadDefinition, BucketId, Creation, DEFAULT_BUCKET, Definition, Name, RevisionFloor,
+};
 use crate::{
     access::{Access, BadGrant},
     limits::{BUCKET_N_MAX, BUCKETS_MAX, REGISTRY_ENTRIES_MAX, RETIRED_BUCKETS_MAX},
@@ -40,6 +42,7 @@ pub struct Registry {
     retired: Arc<BTreeMap<BucketId, u8>>,
     /// Who may use them.
     access: Arc<Access>,
+    revision_floor: RevisionFloor,
 }
 
 /// What is known of one bucket.
@@ -61,6 +64,9 @@ const HAS_ACCESS: u32 = 1 << 31;
 
 /// Set in the count of a registry with retired buckets. They come last, 17 bytes each.
 const HAS_RETIRED: u32 = 1 << 30;
+
+/// Set in the count of a registry whose revision floor is not zero. The floor follows the entries.
+const HAS_FLOOR: u32 = 1 << 29;
 
 /// The number of a change, and the node that made it.
 #[derive(
@@ -115,7 +121,29 @@ impl Registry {
         let default = definition.id();
         let entry = Entry { definition, version: Version::default(), dropped: false };
         let entries = BTreeMap::from([(default, Arc::new(entry))]);
-        Registry { default, entries, retired: Arc::default(), access: Arc::default() }
+        Registry {
+            default,
+            entries,
+            retired: Arc::default(),
+            access: Arc::default(),
+            revision_floor: RevisionFloor::default(),
+        }
+    }
+
+    /// Returns the lower bound for new revisions of strong keys.
+    pub fn revision_floor(&self) -> RevisionFloor {
+        self.revision_floor
+    }
+
+    /// Merges a revision floor into the registry's, which never decreases.
+    pub fn raise_revision_floor(&mut self, floor: RevisionFloor) {
+        self.revision_floor = self.revision_floor.joined(floor);
+    }
+
+    /// Returns true if a dropped bucket may have had this name. Retired buckets have lost theirs.
+    pub fn may_have_dropped(&self, name: &str) -> bool {
+        let had_name = |entry: &Arc<Entry>| entry.dropped && entry.definition.name.as_str() == name;
+        !self.retired.is_empty() || self.entries.values().any(had_name)
     }
 
     /// Who may use the buckets.
@@ -321,6 +349,7 @@ impl Registry {
             self.entries.insert(*id, joined);
             changed.push(*id);
         }
+        self.raise_revision_floor(other.revision_floor);
         if self.access != other.access {
             Arc::make_mut(&mut self.access).join(&other.access);
         }
@@ -338,7 +367,10 @@ impl Registry {
         let retired = self.retired.iter().flat_map(|(id, n)| id.0.into_iter().chain([*n]));
         let retired = (!self.retired.is_empty()).then(|| retired.collect());
         let count = if retired.is_some() { count | HAS_RETIRED } else { count };
-        let parts = entries.chain(access).chain(retired);
+        let has_floor = self.revision_floor != RevisionFloor::default();
+        let count = if has_floor { count | HAS_FLOOR } else { count };
+        let floor = has_floor.then(|| self.revision_floor.encode().to_vec());
+        let parts = entries.chain(floor).chain(access).chain(retired);
         parts.fold(count.to_le_bytes().to_vec(), |out, part| parts::append(&part, out))
     }
 
@@ -350,7 +382,8 @@ impl Registry {
         let (count, mut rest) = bytes.split_first_chunk().ok_or(RegistryError::Malformed)?;
         let count = u32::from_le_bytes(*count);
         let (has_access, has_retired) = (count & HAS_ACCESS != 0, count & HAS_RETIRED != 0);
-        let count = count & !(HAS_ACCESS | HAS_RETIRED);
+        let has_floor = count & HAS_FLOOR != 0;
+        let count = count & !(HAS_ACCESS | HAS_RETIRED | HAS_FLOOR);
         if count as usize > REGISTRY_ENTRIES_MAX {
             return Err(RegistryError::TooMany { count });
         }
@@ -369,6 +402,12 @@ impl Registry {
                 return Err(RegistryError::Bad(BadDefinition::Default));
             }
             registry.entries.insert(id, Arc::new(entry));
+        }
+        if has_floor {
+            let (floor, left) = parts::split(rest).ok_or(RegistryError::Malformed)?;
+            rest = left;
+            registry.revision_floor =
+                RevisionFloor::decode(floor).ok_or(RegistryError::Malformed)?;
         }
         if has_access {
             let (access, left) = parts::split(rest).ok_or(RegistryError::Malformed)?;

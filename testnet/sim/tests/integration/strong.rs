@@ -18,6 +18,7 @@ use crate::{
     strong::stage::{KEY, Stage, write},
 };
 
+mod positions;
 mod stage;
 
 /// Enough for an owner that has lost its disk to be compared with the others.

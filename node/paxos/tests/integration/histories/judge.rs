@@ -63,7 +63,12 @@ pub fn judge(told: &[Told], undone: &[usize]) -> Result<(), String> {
             (Condition::Revision(wanted), _) => Some(*wanted == at),
             (Condition::Absent, Some(value)) => Some(*value == Seen::Nothing),
             (
-                Condition::Absent | Condition::None | Condition::Value(_) | Condition::AtLeast(_),
+                Condition::Absent
+                | Condition::None
+                | Condition::Value(_)
+                | Condition::AtLeast(_)
+                | Condition::AtLeastFloor
+                | Condition::UnusedSince(_),
                 _,
             ) => None,
         };

@@ -1,0 +1,128 @@
+//! Which offsets belong to a log.
+
+use std::ops::RangeInclusive;
+
+use crate::{ErrorCode, RequestError};
+
+/// A jump of the offsets: the entry after `from` is `to + 1`. The offsets in between may have been
+/// issued in a history that is lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Gap {
+    pub(super) from: u64,
+    pub(super) to: u64,
+}
+
+impl Gap {
+    /// Encodes gaps as lines of the form `FROM TO`.
+    pub(super) fn encode(gaps: &[Gap]) -> String {
+        gaps.iter().map(|Gap { from, to }| format!("{from} {to}\n")).collect()
+    }
+
+    pub(super) fn decode(text: &[u8]) -> Option<Vec<Gap>> {
+        let gap = |line: &str| {
+            let (from, to) = line.split_once(' ')?;
+            let (from, to): (u64, i64) = (from.parse().ok()?, to.parse().ok()?);
+            Some(Gap { from, to: to.try_into().ok().filter(|to| *to >= from)? })
+        };
+        std::str::from_utf8(text).ok()?.lines().map(gap).collect()
+    }
+}
+
+/// The extent of a log at one moment.
+#[derive(Clone, Debug)]
+pub(super) struct Layout {
+    /// The last offset that was trimmed, or 0.
+    pub(super) trimmed: u64,
+    /// The last offset that was allocated.
+    pub(super) last: u64,
+    /// In ascending order.
+    pub(super) gaps: Vec<Gap>,
+}
+
+impl Layout {
+    /// Builds a layout from the values of the three keys. A `last` that is behind the other two was
+    /// read earlier, or has lost changes.
+    pub(super) fn new(first: u64, last: u64, gaps: Vec<Gap>) -> Layout {
+        let trimmed = first.saturating_sub(1);
+        let last = last.max(trimmed).max(gaps.last().map_or(0, |gap| gap.to));
+        Layout { trimmed, last, gaps }
+    }
+
+    /// Returns the valid position from which a reader at `after` gets every retained entry that it
+    /// has not seen. That is `after` itself if it is valid.
+    pub(super) fn nearest(&self, after: u64) -> u64 {
+        let gap = self.gaps.iter().find(|gap| gap.from < after && after < gap.to);
+        gap.map_or(after, |gap| gap.from).clamp(self.trimmed, self.last)
+    }
+
+    /// Checks that a reader at `after` has seen only entries of this log and misses none.
+    pub(super) fn check(&self, name: &str, after: u64) -> Result<(), RequestError> {
+        let nearest = self.nearest(after);
+        if nearest == after {
+            return Ok(());
+        }
+        let (code, cause) = match after < nearest {
+            true => (ErrorCode::PositionTrimmed, "entries that follow it were trimmed"),
+            false => (
+                ErrorCode::PositionLost,
+                "the log has no such entry; it was lost (restore, accepted loss, re-created \
+                 bucket) or belongs to another log",
+            ),
+        };
+        let detail = format!(
+            "cannot read the log `{name}` after offset {after}: {cause}. Reconcile the consumer's \
+             state, then resume after offset {nearest}"
+        );
+        Err(RequestError::refused(code, detail))
+    }
+
+    /// Moves a position over the gaps that follow it directly.
+    pub(super) fn skip_gaps(&self, after: u64) -> u64 {
+        let skip = |at, gap: &Gap| if (gap.from..gap.to).contains(&at) { gap.to } else { at };
+        self.gaps.iter().fold(after, skip)
+    }
+
+    /// Returns up to `count` consecutive offsets that follow a position; none at the end of the log.
+    pub(super) fn next(&self, after: u64, count: u64) -> RangeInclusive<u64> {
+        let after = self.skip_gaps(after);
+        let gap = self.gaps.iter().find(|gap| gap.from > after);
+        after + 1..=gap.map_or(self.last, |gap| gap.from).min(after + count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn layout(first: u64) -> Layout {
+        Layout::new(first, 305, Gap::decode(b"3 100\n100 200\n202 300\n").unwrap())
+    }
+
+    #[test]
+    fn offsets_outside_the_log_are_rejected_with_a_position_to_resume_from() {
+        let check = |first, after| {
+            let code = layout(first).check("jobs", after).err().and_then(|error| error.code());
+            (code, layout(first).nearest(after))
+        };
+        for valid in [0, 3, 100, 200, 202, 300, 305] {
+            assert_eq!(check(0, valid), (None, valid));
+        }
+        for (lost, nearest) in
+            [(4, 3), (99, 3), (101, 100), (203, 202), (306, 305), (u64::MAX, 305)]
+        {
+            assert_eq!(check(0, lost), (Some(ErrorCode::PositionLost), nearest));
+        }
+        assert_eq!(check(4, 3), (None, 3));
+        for behind in [0, 3, 8, 200] {
+            assert_eq!(check(202, behind), (Some(ErrorCode::PositionTrimmed), 201));
+        }
+    }
+
+    #[test]
+    fn ranges_never_include_a_gap() {
+        let next = |after, count| layout(0).next(after, count);
+        assert_eq!([next(0, 2), next(1, 9), next(3, 9)], [1..=2, 2..=3, 201..=202]);
+        assert_eq!(next(202, 9), 301..=305);
+        assert!(next(305, 9).is_empty());
+    }
+}
