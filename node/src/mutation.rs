@@ -79,6 +79,10 @@ pub enum Mutation {
     OwnSetContext,
     /// What is known of a record in memory outlives what was written over it.
     KeepOutline,
+    /// WAL replay treats the first corrupt batch as the end of the log.
+    StopReplayAtDamage,
+    /// The storage engine treats a corrupt table block as empty.
+    HideDamagedBlock,
     /// A home that changes a strong key for the first time asks nobody for promises.
     NoPrepare,
     /// A home does not look at what it has promised itself meanwhile.
@@ -161,7 +165,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All of them.
-    pub const ALL: [Mutation; 74] = [
+    pub const ALL: [Mutation; 76] = [
         Mutation::SkipFsync,
         Mutation::ReuseDot,
         Mutation::DotOutsideTurn,
@@ -197,6 +201,8 @@ impl Mutation {
         Mutation::RemoveUnseen,
         Mutation::OwnSetContext,
         Mutation::KeepOutline,
+        Mutation::StopReplayAtDamage,
+        Mutation::HideDamagedBlock,
         Mutation::NoPrepare,
         Mutation::IgnoreOwnPromise,
         Mutation::ReadUnfinished,

@@ -119,9 +119,9 @@ fn a_copied_testnet_goes_on() {
     }
 }
 
-/// One bit in the midst of the log: half the data is gone. The node has to be told of nothing, and gets it back.
+/// One bit flips in the middle of the WAL, and one copy of the manifest is overwritten.
 #[test]
-fn a_journal_cut_short_by_one_bit_is_noticed() {
+fn corrupt_wal_header_and_manifest_lose_nothing() {
     let testnet = Testnet::up(3, 24_700);
     fill(&testnet);
     testnet.ok(&["testnet", "kill", "n2"]);
@@ -133,13 +133,13 @@ fn a_journal_cut_short_by_one_bit_is_noticed() {
     assert!(begin.len() > 10, "this is no log of the version that we know");
     bytes[begin[begin.len() / 2]] ^= 0x10;
     fs::write(&path, bytes).expect("ours");
+    fs::write(path.with_file_name("manifest"), "garbage").expect("ours");
     testnet.ok(&["testnet", "start", "n2"]);
-    assert_ne!(incarnation(&testnet, 2), 0);
-    assert!(testnet.log(2).contains("has lost its newest commits"), "{}", testnet.log(2));
+    assert!(!testnet.log(2).contains("has lost"), "{}", testnet.log(2));
     all_are_found_through(&testnet, "n2");
 }
 
-/// One bit in the manifest: the engine does not open at all. The node ends with exit code 10 and says what to do, and doing
+/// A directory has replaced the manifest: the engine does not open at all. The node ends with exit code 10 and says what to do, and doing
 /// it helps.
 #[test]
 fn a_store_that_does_not_open_is_moved_away() {
@@ -148,9 +148,8 @@ fn a_store_that_does_not_open_is_moved_away() {
     testnet.ok(&["testnet", "kill", "n2"]);
     let data = testnet.folder().join("n2/data");
     let path = data.join("store/manifest");
-    let mut bytes = fs::read(&path).expect("ours");
-    *bytes.last_mut().expect("a checksum") ^= 0x10;
-    fs::write(&path, bytes).expect("ours");
+    fs::remove_file(&path).expect("ours");
+    fs::create_dir(&path).expect("ours");
     let refused = testnet.run(&["testnet", "start", "n2"]);
     assert_eq!(refused.code, 10, "{refused:?}");
     for word in ["n2/data/store away", "start the node again", "new incarnation"] {

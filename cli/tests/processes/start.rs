@@ -136,6 +136,9 @@ fn a_single_node_that_lost_something_does_not_serve() {
     // what was written ends where only zeros follow; take away its last third
     let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     fs::write(&journal, &bytes[..used - used / 3]).expect("ours");
+    // the engine would otherwise restore the keys from their copy
+    let name = journal.file_name().expect("a file").to_string_lossy().replace("log-", "keys-");
+    fs::write(journal.with_file_name(name), b"").expect("ours");
     refuses(&testnet, 1, 10, &["lost its newest commits", "--first-start"]);
     refuses(&testnet, 1, 10, &["lost its newest commits"]); // it does not forget
     fs::remove_dir_all(testnet.folder().join("n1/data")).expect("ours");

@@ -1,7 +1,8 @@
 //! The block cache: blocks of tables that were read lately, with their checksums verified.
 //!
 //! A hit saves a system call, a copy of 4 KiB and its hash. Tables never change and an open engine uses no number twice, so nothing is
-//! ever invalidated: blocks of a merged table just age out. Scans and merges go to the disk. They evict nothing, and still find damage.
+//! ever invalidated: blocks of a merged table just age out. Scans and merges go to the disk. They evict nothing, and still find damage,
+//! which is then repaired from the cached copy.
 
 use std::sync::{
     Arc,

@@ -1,7 +1,33 @@
-//! Reports of corrupt or missing data.
+//! Reports of corrupt or missing data, and how they are resolved.
+//!
+//! There are two kinds. A *damaged row* has an intact key and a value that cannot be read; the row
+//! stays in the index and fails its checksum on every read. A *hole* ([`crate::table::Hole`]) is a
+//! run of unreadable table blocks. A hole hides the older versions of the keys that it may contain,
+//! so compaction does not merge tables across it, and garbage collection does not move the rows
+//! that it hides. WAL batches whose keys are lost become a table that consists of one hole.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::{
+    Change, Folder, Result,
+    block_cache::BlockCache,
+    engine::Core,
+    key::{Key, Place, Slot},
+    log::Segment,
+    version::Version,
+};
 
 /// A key range in which rows may be missing or stale because a file is corrupt.
 ///
@@ -34,4 +60,168 @@ pub struct Verified {
     pub bytes: u64,
     /// True if this call finished a pass over all files. The next call starts a new pass.
     pub is_complete: bool,
+}
+
+/// A deliberate bug, used to check that the simulator detects it.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mutation {
+    /// WAL replay treats the first corrupt batch as the end of the log.
+    StopReplayAtDamage,
+    /// A corrupt table block is treated as empty.
+    HideDamagedBlock,
+}
+
+/// State shared by all versions and tables of an engine.
+#[derive(Default)]
+pub(crate) struct Shared {
+    pub blocks: BlockCache,
+    pub damaged_rows: Mutex<BTreeMap<u64, Damage>>,
+    /// The number of damaged rows and holes found so far.
+    pub found: AtomicU64,
+    pub mutation: Option<Mutation>,
+}
+
+impl Shared {
+    /// Counts and logs newly found damage.
+    pub fn announce(&self, damage: &Damage) {
+        self.found.fetch_add(1, Ordering::AcqRel);
+        tracing::warn!(cause = damage.cause, "found damaged data in the store");
+    }
+
+    /// Records that the value of a row cannot be read.
+    pub fn report_row(&self, key: &Key, place: Place, fault: &str) -> Damage {
+        let Place { segment, offset, .. } = place;
+        let id = id_of([0, segment.into(), offset.into()]);
+        let mut rows = self.damaged_rows.lock();
+        let damage = rows.entry(id).or_insert_with(|| {
+            let name = Bytes::copy_from_slice(key.name());
+            let cause = format!("value in {} at offset {offset}: {fault}", Segment::name(segment));
+            let damage = Damage { id, first: name.clone(), last: Some(name), cause };
+            self.announce(&damage);
+            damage
+        });
+        damage.clone()
+    }
+}
+
+/// Derives a damage ID from three numbers that identify a location.
+pub(crate) fn id_of(location: [u64; 3]) -> u64 {
+    xxh3_64(location.map(u64::to_le_bytes).as_flattened())
+}
+
+/// The number of keys that are checked and removed while the WAL is locked.
+const REMOVED_AT_ONCE: usize = 256;
+
+/// Implements [`Engine::resolve_damage`](crate::Engine::resolve_damage).
+pub(crate) fn resolve(core: &Core, ids: &BTreeSet<u64>) -> Result<()> {
+    let version = core.version();
+    let mut holes = Vec::new();
+    for (index, table) in version.tables.iter().enumerate() {
+        let open = version.open_holes(table).into_iter();
+        holes.extend(open.filter(|hole| ids.contains(&hole.id)).map(|hole| (index, hole)));
+    }
+    let rows: Vec<Key> = {
+        let rows = version.shared.damaged_rows.lock();
+        ids.iter().filter_map(|id| Some(Key::new(&rows.get(id)?.first[..]))).collect()
+    };
+    if rows.is_empty() && holes.is_empty() {
+        return Ok(());
+    }
+    // The rows that a hole hides become visible. If garbage collection has already dropped the
+    // value of such a row, the row is known to be obsolete and would only be reported as new damage.
+    let moved: Vec<u32> = core.moved.lock().keys().copied().collect();
+    let segments = core.version().segments.clone();
+    let is_dropped = |slot: &Slot| {
+        matches!(slot, Slot::Apart(Place { segment, .. })
+            if moved.contains(segment) || !segments.contains_key(segment))
+    };
+    for (index, hole) in &holes {
+        let tables = version.tables[index + 1..].to_vec();
+        let resolved = Arc::new(&*version.resolved | ids);
+        let older = Version { memtables: Vec::new(), tables, resolved, ..Version::clone(&version) };
+        let rows = Arc::new(older).rows(Bound::Included(&Key::new(&hole.first[..])));
+        let rows = rows.flatten().take_while(|(key, _)| hole.covers(key.name()));
+        let obsolete = rows.filter(|(_, slot)| is_dropped(slot)).map(|(key, _)| key);
+        // A newer row in another hole, or in a table between the two, takes precedence.
+        remove_if(core, obsolete, |version, key| {
+            let resolved = Arc::new(&*version.resolved | ids);
+            let revealed = Version { resolved, ..version.clone() }.get(key);
+            version.get(key).is_err()
+                && revealed.is_ok_and(|slot| slot.is_some_and(|slot| is_dropped(&slot)))
+        })?;
+    }
+    if !holes.is_empty() {
+        core.sync()?;
+        core.install(|version| {
+            Arc::make_mut(&mut version.resolved).extend(holes.iter().map(|(_, hole)| hole.id));
+        })?;
+    }
+    if !rows.is_empty() {
+        remove_if(core, rows.into_iter(), |version, key| {
+            version.read(key).is_err_and(|found| ids.contains(&found.id))
+        })?;
+        core.sync()?;
+        version.shared.damaged_rows.lock().retain(|id, _| !ids.contains(id));
+        core.install(|_| {})?;
+    }
+    core.duties.wake();
+    Ok(())
+}
+
+/// Removes each of the keys for which a condition holds, atomically with respect to other writes.
+fn remove_if(
+    core: &Core,
+    keys: impl Iterator<Item = Key>,
+    condition: impl Fn(&Version, &Key) -> bool,
+) -> Result<()> {
+    let mut keys = keys.peekable();
+    while keys.peek().is_some() {
+        let chunk: Vec<Key> = keys.by_ref().take(REMOVED_AT_ONCE).collect();
+        let mut log = core.log()?;
+        let version = core.version();
+        let is_damaged = |key: &&Key| condition(&version, key);
+        let changes: Vec<Change> =
+            chunk.iter().filter(is_damaged).map(|key| Change::remove(key.name())).collect();
+        drop(version);
+        if !changes.is_empty() {
+            core.append(&mut log, changes)?;
+        }
+    }
+    Ok(())
+}
+
+/// The number of `damaged-*` files that are kept for inspection.
+const DAMAGED_FILES_MAX: usize = 4;
+
+/// Renames a corrupt file whose rows have all been moved or reported, and removes surplus files of
+/// this kind. Errors are ignored, because the engine no longer needs the file.
+pub(crate) fn set_aside(folder: &dyn Folder, name: &str) {
+    let mut kept = folder.names().unwrap_or_default();
+    kept.retain(|name| name.starts_with("damaged-"));
+    kept.sort();
+    if folder.rename(name, &format!("damaged-{name}")).is_ok() {
+        tracing::warn!("kept the corrupt file {name} as damaged-{name}; it may be deleted");
+        kept.iter().rev().skip(DAMAGED_FILES_MAX - 1).for_each(|name| drop(folder.remove(name)));
+    }
+}
+
+/// The cost of [`correct_bit`] is quadratic: some tens of milliseconds at this size, which is
+/// enough for a table block.
+const CORRECTED_BYTES_MAX: usize = 5 << 10;
+
+/// Searches for one bit whose inversion makes the bytes valid, and inverts it. Returns the index of
+/// the corrected byte.
+pub(crate) fn correct_bit(bytes: &mut [u8], is_valid: impl Fn(&[u8]) -> bool) -> Option<usize> {
+    if bytes.len() > CORRECTED_BYTES_MAX {
+        return None;
+    }
+    for bit in 0..8 * bytes.len() {
+        bytes[bit / 8] ^= 1 << (bit % 8);
+        if is_valid(bytes) {
+            return Some(bit / 8);
+        }
+        bytes[bit / 8] ^= 1 << (bit % 8);
+    }
+    None
 }

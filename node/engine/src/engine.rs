@@ -2,10 +2,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    ops::{Bound, Range},
+    ops::Bound,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
+        atomic::{AtomicU32, AtomicU64, Ordering},
     },
     thread::JoinHandle,
 };
@@ -14,15 +14,15 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use crate::{
-    EngineError, Folder, Result,
-    block_cache::BlockCache,
-    cannot,
+    Damage, EngineError, Folder, Mutation, Result, Verified, cannot,
+    damage::{self, Shared},
     key::{Key, Slot},
-    log::{Position, Segment},
+    log::{KeyLog, Position, Segment},
     maintenance::{self, Duties},
     manifest::Manifest,
     memtable::Memtable,
-    table::Table,
+    recovery::{recover, remove_orphans},
+    verify::{self, Cursor},
     version::Version,
 };
 
@@ -36,11 +36,19 @@ pub struct Settings {
     pub segment_bytes: u64,
     /// Whether the engine looks after itself, on two threads. Otherwise somebody calls [`Engine::maintain`].
     pub has_threads: bool,
+    /// A deliberate bug; only the simulator and tests set one.
+    #[doc(hidden)]
+    pub mutation: Option<Mutation>,
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        Settings { memtable_bytes: 8 << 20, segment_bytes: 64 << 20, has_threads: true }
+        Settings {
+            memtable_bytes: 8 << 20,
+            segment_bytes: 64 << 20,
+            has_threads: true,
+            mutation: None,
+        }
     }
 }
 
@@ -69,6 +77,7 @@ impl Change {
 pub struct Engine {
     core: Arc<Core>,
     threads: Vec<JoinHandle<()>>,
+    verified_until: Mutex<Cursor>,
 }
 
 /// What the engine shares with its threads.
@@ -77,29 +86,30 @@ pub(crate) struct Core {
     pub settings: Settings,
     salt: u64,
     version: RwLock<Arc<Version>>,
-    pub blocks: BlockCache,
+    pub shared: Arc<Shared>,
     /// Whoever holds it writes to the log. It may be held while the manifest is changed, never the other way round.
     log: Mutex<Log>,
+    /// Locked after `log`, or alone: the flush thread uses it while a writer waits for a flush.
+    pub keys: Mutex<KeyLog>,
     /// The number of the last batch on stable storage.
     synced: AtomicU64,
-    /// Whoever holds it changes the manifest. It says what was missing when the engine was opened.
-    manifest: Mutex<Option<String>>,
+    /// The manifest as it was last written. The lock serializes changes to it.
+    pub manifest: Mutex<Manifest>,
+    /// The value of `shared.found` that the manifest reflects.
+    damage_saved: AtomicU64,
     pub next_table: AtomicU32,
     /// Segments that nobody needs, to be used anew.
     pub spare: Mutex<Vec<String>>,
     /// Segments of which all that is needed was appended again, and the last batch with it: they go when that is in the tables.
     pub moved: Mutex<BTreeMap<u32, u64>>,
+    /// Segments that cannot be collected while holes hide some of their rows.
+    pub pinned: Mutex<BTreeSet<u32>>,
     pub duties: Duties,
     failure: OnceLock<EngineError>,
-    found: Found,
-}
-
-/// What was found when the engine was opened.
-struct Found {
+    /// See [`Engine::lost`].
     lost: Option<String>,
-    last_batch: u64,
-    /// Something was written since, so the loss has been heard of.
-    is_old: AtomicBool,
+    /// The first batch that the caller applied after a loss; `u64::MAX` before that.
+    first_applied: AtomicU64,
 }
 
 /// The end of the log.
@@ -128,32 +138,70 @@ impl Engine {
     /// Opens the engine of a folder, or makes a new one. Nobody else may use the folder.
     ///
     /// # Errors
-    /// A file is damaged or missing. The end of the log is no reason: see [`Engine::lost`].
+    /// A write failed, or the files have another format. Corrupt and missing files are not errors:
+    /// see [`Engine::damage`].
     pub fn open(folder: Arc<dyn Folder>, settings: Settings) -> Result<Engine> {
         let core = Arc::new(Core::open(folder, settings)?);
         let threads = if settings.has_threads { maintenance::begin(&core)? } else { Vec::new() };
-        Ok(Engine { core, threads })
+        Ok(Engine { core, threads, verified_until: Mutex::default() })
     }
 
-    /// What was found to be missing: batches that had been synced are not in the log any more. What is there is as it was before
-    /// them. It is said at each opening until something has been written and synced after one.
+    /// Describes a loss of rows whose keys are unknown. Such a loss is also listed by
+    /// [`Engine::damage`]. Every opening reports it until a later write has been synced.
     pub fn lost(&self) -> Option<&str> {
-        self.core.found.lost.as_deref()
+        self.core.lost.as_deref()
     }
 
     /// The value of a row.
     ///
     /// # Errors
-    /// A file cannot be read, or is damaged.
+    /// The newest version of the row is, or may be, damaged; see [`EngineError::damage`].
     pub fn get(&self, name: &[u8]) -> Result<Option<Bytes>> {
+        Ok(self.core.version().read(&Key::new(name))?)
+    }
+
+    /// Returns all known damage that has not been resolved, also from before a restart.
+    pub fn damage(&self) -> Vec<Damage> {
         let version = self.core.version();
-        match version.get(&Key::new(name), &self.core.blocks)? {
-            Some(slot) => version.value(slot),
-            None => Ok(None),
-        }
+        let holes = version.tables.iter().flat_map(|table| version.open_holes(table));
+        let mut damage: Vec<Damage> = holes.collect();
+        damage.extend(self.core.shared.damaged_rows.lock().values().cloned());
+        damage
+    }
+
+    /// Returns a counter that increases when damage is found, before the call that found it
+    /// returns. Damage that was known before the engine was opened is not counted.
+    pub fn damage_found(&self) -> u64 {
+        self.core.shared.found.load(Ordering::Acquire)
+    }
+
+    /// Durably discards damaged data. Unknown IDs are ignored.
+    ///
+    /// A row with a damaged value that has not been written again becomes absent. In a damaged
+    /// range, the older intact versions become visible, so keys there **may be stale**, including
+    /// keys that had been removed. The call scans the keys in each range.
+    ///
+    /// # Errors
+    /// A write failed, now or earlier.
+    pub fn resolve_damage(&self, ids: &[u64]) -> Result<()> {
+        self.core.is_well()?;
+        let ids = ids.iter().copied().collect();
+        damage::resolve(&self.core, &ids).inspect_err(|error| self.core.fail(error))
+    }
+
+    /// Verifies roughly the next `budget_bytes` of the files, bypassing the block cache. Repairs
+    /// what has a redundant copy, and adds the rest to [`Engine::damage`].
+    ///
+    /// # Errors
+    /// A write failed, now or earlier.
+    pub fn verify(&self, budget_bytes: u64) -> Result<Verified> {
+        verify::verify(&self.core, &mut self.verified_until.lock(), budget_bytes)
+            .inspect_err(|error| self.core.fail(error))
     }
 
     /// The rows whose names begin with `prefix`, in order from a name on. What is written meanwhile may be among them or not.
+    ///
+    /// Damage appears as an error at its position in the order, and the iterator continues after it.
     pub fn rows(
         &self,
         prefix: &[u8],
@@ -182,7 +230,11 @@ impl Engine {
             let bytes = long.name.len();
             return Err(EngineError::new(format!("a name of {bytes} bytes is too long for a row")));
         }
-        self.core.append(&mut *self.core.log()?, changes)
+        let mut log = self.core.log()?;
+        if self.core.lost.is_some() {
+            self.core.first_applied.fetch_min(log.at.batch + 1, Ordering::AcqRel);
+        }
+        self.core.append(&mut log, changes)
     }
 
     /// Whatever was applied before this call is on stable storage when it returns.
@@ -225,6 +277,9 @@ impl Drop for Engine {
         for thread in self.threads.drain(..) {
             drop(thread.join());
         }
+        if let Err(error) = self.core.close() {
+            tracing::debug!(why = %error, "the storage engine was not closed cleanly");
+        }
     }
 }
 
@@ -233,6 +288,7 @@ pub struct Snapshot(Arc<Version>);
 
 impl Snapshot {
     /// The rows whose names begin with `prefix`, in order from a name on, each read when it is its turn.
+    /// Damage appears as in [`Engine::rows`].
     pub fn rows(
         &self,
         prefix: &[u8],
@@ -250,99 +306,81 @@ fn rows(
     let (prefix, from) = (prefix.to_vec(), from.map(Key::new));
     let rows = version.rows(from.as_ref());
     // before removed rows are left out: there may be millions behind the last one that is wanted
-    let is_wanted = move |row: &Result<(Key, Slot)>| {
-        row.as_ref().map_or(true, |(key, _)| key.name().starts_with(&prefix))
+    let is_wanted = move |row: &std::result::Result<(Key, Slot), Damage>| match row {
+        Ok((key, _)) => key.name().starts_with(&prefix),
+        Err(hole) => hole.first <= prefix || hole.first.starts_with(&prefix),
+    };
+    let ends_earlier = move |hole: &Damage| match (&hole.last, &from) {
+        (Some(last), Bound::Included(from)) => **last < *from.name(),
+        (Some(last), Bound::Excluded(from)) => **last <= *from.name(),
+        _ => false,
     };
     rows.take_while(is_wanted).filter_map(move |row| {
-        let value = row.and_then(|(key, slot)| Ok((key, version.value(slot)?)));
-        match value {
-            Ok((key, value)) => value.map(|value| Ok((Bytes::copy_from_slice(key.name()), value))),
-            Err(error) => Some(Err(error)),
+        if row.as_ref().is_err_and(&ends_earlier) {
+            return None;
+        }
+        match row.and_then(|(key, slot)| Ok((version.value(&key, slot)?, key))) {
+            Ok((value, key)) => value.map(|value| Ok((Bytes::copy_from_slice(key.name()), value))),
+            Err(damage) => Some(Err(damage.into())),
         }
     })
 }
 
 impl Core {
     fn open(folder: Arc<dyn Folder>, settings: Settings) -> Result<Core> {
-        let names = folder.names().map_err(cannot("look into the folder"))?;
-        let manifest = match Manifest::read(&*folder, &names)? {
-            Some(manifest) => manifest,
-            None if names.iter().any(|name| is_ours(name)) => {
-                return Err(EngineError::new("there are files of an engine, and no manifest"));
-            }
-            None => {
-                let at = Position { segment: 1, offset: 0, batch: 0 };
-                let salt = folder.random_salt();
-                let first = Manifest { salt, replay_from: at, ..Manifest::default() };
-                first.write(&*folder)?;
-                first
-            }
-        };
-        let open = |number| {
-            let file = folder.open(&Segment::name(number));
-            let file = file.map_err(cannot(format!("open {}", Segment::name(number))))?;
-            Ok(Arc::new(Segment::new(number, manifest.salt, file)))
-        };
-        let tables = manifest.tables.iter().map(|number| Table::open(&*folder, *number));
-        let tables: Vec<Arc<Table>> =
-            tables.map(|table| table.map(Arc::new)).collect::<Result<_>>()?;
-        let mut segments = BTreeMap::new();
-        for (number, end) in &manifest.segments {
-            let segment: Arc<Segment> = open(*number)?;
-            segment.close(*end);
-            segments.insert(*number, segment);
-        }
-        let unread = (manifest.replay_from.segment..)
-            .take_while(|number| names.contains(&Segment::name(*number)));
-        let unread: Vec<Arc<Segment>> = unread.map(open).collect::<Result<_>>()?;
-
-        let Replayed { memtables, at, used, lost } = replay(&manifest, &unread, &settings)?;
-        let missing = Segment::name(manifest.replay_from.segment + unread.len() as u32);
-        let is_cut = names.iter().any(|name| name.starts_with("log-") && *name > missing);
-        let lost = lost.or_else(|| is_cut.then(|| format!("{missing} is missing")));
-        let lost = lost.or(manifest.lost.clone());
-        if lost != manifest.lost {
-            Manifest { lost: lost.clone(), ..manifest.clone() }.write(&*folder)?; // before anything goes
-        }
-        segments.extend(unread[..used].iter().map(|segment| (segment.number, segment.clone())));
-        let kept: BTreeSet<String> = segments.keys().map(|number| Segment::name(*number)).collect();
-        let tables_kept: BTreeSet<String> =
-            manifest.tables.iter().map(|number| Table::name(*number)).collect();
-        for name in names.iter().filter(|name| is_ours(name)) {
-            if !kept.contains(name) && !tables_kept.contains(name) {
-                folder.remove(name).map_err(cannot(format!("remove {name}")))?;
-            }
-        }
-
+        let (mut version, manifest) = recover(&*folder, &settings)?;
         // never behind what may be the rest of a torn batch
-        let number = manifest.replay_from.segment + used as u32;
-        let segment = create_segment(&*folder, number, manifest.salt, None)?;
-        segments.insert(number, segment.clone());
-        let mut all = vec![Memtable::of(segment.clone())];
-        all.extend(memtables);
-        let version = Version {
-            memtables: all,
-            tables,
-            segments: Arc::new(segments),
-            in_tables: manifest.replay_from,
-        };
-        let at = Position { segment: number, offset: 0, batch: at.batch };
-        Ok(Core {
+        let at = version.in_tables;
+        let segment = create_segment(&*folder, at.segment, manifest.salt, None)?;
+        let keys = KeyLog::create(&*folder, &segment, at.batch)?;
+        Arc::make_mut(&mut version.segments).insert(at.segment, segment.clone());
+        version.memtables.push(Memtable::of(segment.clone()));
+        let core = Core {
             folder,
             settings,
             salt: manifest.salt,
+            shared: version.shared.clone(),
             version: RwLock::new(Arc::new(version)),
-            blocks: BlockCache::default(),
             log: Mutex::new(Log { segment, at, file_bytes: 0, buffer: Vec::new() }),
+            keys: Mutex::new(keys),
             synced: AtomicU64::new(at.batch),
-            manifest: Mutex::new(lost.clone()),
-            next_table: AtomicU32::new(manifest.tables.iter().max().map_or(1, |last| last + 1)),
+            damage_saved: AtomicU64::new(0),
+            next_table: AtomicU32::new(manifest.next_table),
             spare: Mutex::default(),
             moved: Mutex::default(),
+            pinned: Mutex::default(),
             duties: Duties::default(),
             failure: OnceLock::new(),
-            found: Found { lost, last_batch: at.batch, is_old: AtomicBool::new(false) },
-        })
+            lost: manifest.lost.clone(),
+            first_applied: AtomicU64::new(u64::MAX),
+            manifest: Mutex::new(manifest),
+        };
+        core.install(|_| {})?;
+        remove_orphans(&*core.folder, &core.manifest.lock())?;
+        Ok(core)
+    }
+
+    /// Syncs the WAL and records that it ends here, so that no later fault looks like a torn write.
+    fn close(&self) -> Result<()> {
+        self.sync()?;
+        self.keys.lock().finish(self.synced.load(Ordering::Acquire))?;
+        self.save_damage()
+    }
+
+    /// Does the periodic work: writes the copy of the WAL's keys, and saves new damage reports.
+    pub fn tick(&self) -> Result<()> {
+        KeyLog::tick(&self.keys, self.synced.load(Ordering::Acquire))?;
+        self.save_damage()
+    }
+
+    /// Writes the manifest if damage was found since the last write. A crash before that only
+    /// means that the damage has to be found again.
+    fn save_damage(&self) -> Result<()> {
+        if self.shared.found.load(Ordering::Acquire) > self.damage_saved.load(Ordering::Acquire) {
+            self.install(|_| {})?;
+            self.duties.wake();
+        }
+        Ok(())
     }
 
     /// All that there is now.
@@ -361,6 +399,12 @@ impl Core {
         self.log.lock().at.batch
     }
 
+    /// Returns the offset up to which a segment holds complete batches.
+    pub fn end_of(&self, segment: &Segment) -> u64 {
+        let log = self.log.lock();
+        segment.end().unwrap_or(log.at.offset)
+    }
+
     pub fn is_well(&self) -> Result<()> {
         self.failure.get().map_or(Ok(()), |error| Err(error.clone()))
     }
@@ -376,7 +420,7 @@ impl Core {
             self.begin_segment(log).inspect_err(|error| self.fail(error))?;
         }
         let synced = self.synced.load(Ordering::Acquire);
-        let appended = log.segment.append(log.at, synced, &changes, &mut log.buffer);
+        let appended = log.segment.append(log.at, synced, &changes, &mut log.buffer, &self.keys);
         let (slots, end) = appended.inspect_err(|error| self.fail(error))?;
         self.zero_fill(log, end).inspect_err(|error| self.fail(error))?;
         log.at = Position { offset: end, batch: log.at.batch + 1, ..log.at };
@@ -419,10 +463,13 @@ impl Core {
     fn begin_segment(&self, log: &mut Log) -> Result<()> {
         log.segment.sync()?;
         self.synced.fetch_max(log.at.batch, Ordering::AcqRel);
+        self.keys.lock().finish(log.at.batch)?;
         log.segment.close(log.at.offset);
         let number = log.segment.number + 1;
         let spare = self.spare.lock().pop();
         log.segment = create_segment(&*self.folder, number, self.salt, spare)?;
+        let keys = KeyLog::create(&*self.folder, &log.segment, log.at.batch)?;
+        *self.keys.lock() = keys;
         log.file_bytes = log.segment.bytes()?;
         log.at = Position { segment: number, offset: 0, batch: log.at.batch };
         self.version().memtables[0].begin(log.segment.clone());
@@ -451,10 +498,11 @@ impl Core {
         drop(log);
         segment.sync()?; // earlier ones were synced when they were full
         self.synced.fetch_max(batch, Ordering::AcqRel);
-        let Found { lost, last_batch, is_old } = &self.found;
-        if lost.is_some() && batch > *last_batch && !is_old.swap(true, Ordering::AcqRel) {
-            *self.manifest.lock() = None;
-            self.install(|_| {})?;
+        if batch >= self.first_applied.load(Ordering::Acquire) {
+            let is_new = self.manifest.lock().lost.take().is_some();
+            if is_new {
+                self.install(|_| {})?;
+            }
         }
         Ok(())
     }
@@ -468,48 +516,33 @@ impl Core {
 
     /// Changes tables, or what is kept of the log: first on the disk, then for reads.
     pub fn install(&self, change: impl Fn(&mut Version)) -> Result<()> {
-        let lost = self.manifest.lock();
+        let mut manifest = self.manifest.lock();
         let mut next = Version::clone(&self.version());
         change(&mut next);
-        let replay_from = next.in_tables;
-        let older = next.segments.range(..replay_from.segment);
-        let older = older.map(|(number, segment)| (*number, segment.end().expect("it is full")));
-        let tables = next.tables.iter().map(|table| table.number).collect();
-        let segments = older.collect();
-        let (salt, lost) = (self.salt, lost.clone());
-        Manifest { salt, replay_from, tables, segments, lost }.write(&*self.folder)?;
+        let found = self.shared.found.load(Ordering::Acquire);
+        let older = next.segments.range(..next.in_tables.segment).map(|(number, segment)| {
+            (*number, segment.end().expect("it is full"), segment.condition())
+        });
+        let tables: Vec<_> =
+            next.tables.iter().map(|table| (table.number, table.holes())).collect();
+        let holes = tables.iter().flat_map(|(_, holes)| holes).map(|hole| hole.damage.id);
+        let written = Manifest {
+            salt: self.salt,
+            generation: manifest.generation + 1,
+            replay_from: next.in_tables,
+            resolved: holes.filter(|id| next.resolved.contains(id)).collect(),
+            tables,
+            next_table: self.next_table.load(Ordering::Relaxed),
+            segments: older.collect(),
+            damaged_rows: self.shared.damaged_rows.lock().values().cloned().collect(),
+            lost: manifest.lost.clone(),
+        };
+        written.write(&*self.folder)?;
+        *manifest = written;
+        self.damage_saved.store(found, Ordering::Release);
         self.change(change);
         Ok(())
     }
-}
-
-/// The newest file of a log that holds batches which are in no table, and where they lie in it. For whoever wants to know what happens
-/// without them.
-///
-/// # Errors
-/// A file cannot be read, or is damaged.
-pub fn newest_log(folder: &dyn Folder) -> Result<Option<(String, Range<u64>)>> {
-    let names = folder.names().map_err(cannot("look into the folder"))?;
-    let Some(manifest) = Manifest::read(folder, &names)? else { return Ok(None) };
-    let from = manifest.replay_from;
-    let mut newest = None;
-    for number in from.segment.. {
-        let name = Segment::name(number);
-        if !names.contains(&name) {
-            break;
-        }
-        let file = folder.open(&name).map_err(cannot(format!("open {name}")))?;
-        let segment = Segment::new(number, manifest.salt, file);
-        let begin = if number == from.segment { from.offset } else { 0 };
-        let (mut end, file_bytes) = (begin, segment.bytes()?);
-        while let Some(batch) = segment.read(end, file_bytes)? {
-            end = batch.end;
-        }
-        if end > begin {
-            newest = Some((name, begin..end));
-        }
-    }
-    Ok(newest)
 }
 
 /// An empty segment: a new file, or one that is used anew.
@@ -521,85 +554,12 @@ fn create_segment(
 ) -> Result<Arc<Segment>> {
     let name = Segment::name(number);
     let file = match spare {
-        Some(spare) => folder.rename(&spare, &name).and_then(|()| folder.open(&name)),
+        Some(spare) => match folder.rename(&spare, &name) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => folder.create(&name),
+            renamed => renamed.and_then(|()| folder.open(&name)),
+        },
         None => folder.create(&name),
     };
     let file = file.and_then(|file| folder.sync().map(|()| file));
     Ok(Arc::new(Segment::new(number, salt, file.map_err(cannot(format!("begin {name}")))?)))
-}
-
-fn is_ours(name: &str) -> bool {
-    name.starts_with("log-") || name.starts_with("table-")
-}
-
-/// What the log holds beyond the tables.
-struct Replayed {
-    /// Newest first.
-    memtables: Vec<Arc<Memtable>>,
-    at: Position,
-    /// How many segments are kept. The others come after something that is missing.
-    used: usize,
-    lost: Option<String>,
-}
-
-/// Reads the log from where the tables end, up to where it ends or something is missing.
-fn replay(manifest: &Manifest, unread: &[Arc<Segment>], settings: &Settings) -> Result<Replayed> {
-    let begin = manifest.replay_from;
-    if unread.is_empty() && begin.batch > 0 {
-        return Err(EngineError::new(format!("{} is missing", Segment::name(begin.segment))));
-    }
-    let mut replayed = Replayed { memtables: Vec::new(), at: begin, used: 0, lost: None };
-    let mut memtable: Option<Arc<Memtable>> = None;
-    // where batches end, in this segment and in those behind it, which have none
-    let mut ends = Vec::new();
-    for (index, segment) in unread.iter().enumerate() {
-        let file_bytes = segment.bytes()?;
-        let is_first = segment.number == begin.segment;
-        let offset = if is_first { begin.offset } else { 0 };
-        let mut at = Position { segment: segment.number, offset, batch: replayed.at.batch };
-        if let Some(memtable) = &memtable {
-            memtable.begin(segment.clone());
-        }
-        while let Some(batch) = segment.read(at.offset, file_bytes)? {
-            if batch.number != at.batch + 1 {
-                let (first, last) = (at.batch + 1, batch.number - 1);
-                replayed.lost = Some(format!("batches {first} to {last} are missing from the log"));
-                break;
-            }
-            let into = memtable.get_or_insert_with(|| Memtable::of(segment.clone()));
-            batch.rows.into_iter().for_each(|(key, slot)| into.put(key, slot));
-            at = Position { offset: batch.end, batch: batch.number, ..at };
-            ends.clear();
-            if into.bytes() >= settings.memtable_bytes {
-                into.close(at);
-                replayed.memtables.insert(0, memtable.take().expect("it was filled"));
-            }
-        }
-        if replayed.lost.is_some() && !is_first && at.offset == 0 {
-            break; // nothing of it is used
-        }
-        segment.close(at.offset);
-        segment.sync()?; // it may have been written and not synced, and what comes after it will be
-        ends.push((segment, at.offset));
-        if is_first || at.offset > 0 {
-            (replayed.at, replayed.used) = (at, index + 1); // empty ones at the end are not kept
-        }
-        if replayed.lost.is_some() {
-            break;
-        }
-    }
-    if let Some(memtable) = memtable {
-        memtable.close(replayed.at);
-        replayed.memtables.insert(0, memtable);
-    }
-    let last = replayed.at.batch;
-    for (segment, end) in ends {
-        if replayed.lost.is_none() && segment.proves_loss(end, last)? {
-            let first = last + 1;
-            replayed.lost = Some(format!(
-                "the log is damaged at batch {first}, and what came after it is lost"
-            ));
-        }
-    }
-    Ok(replayed)
 }

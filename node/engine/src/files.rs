@@ -83,6 +83,113 @@ pub trait File: Send + Sync {
     fn sync(&self) -> io::Result<()>;
 }
 
+/// Stands in for a file that is missing or cannot be opened. It is empty and cannot be written.
+struct Missing;
+
+impl File for Missing {
+    fn read_at(&self, _: &mut [u8], _: u64) -> io::Result<()> {
+        Err(io::Error::other("the file is missing"))
+    }
+
+    fn write_at(&self, _: &[u8], _: u64) -> io::Result<()> {
+        Err(io::Error::other("the file is missing"))
+    }
+
+    fn bytes(&self) -> io::Result<u64> {
+        Err(io::Error::other("the file is missing"))
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Returns a file on which every read fails.
+pub(crate) fn missing() -> Arc<dyn File> {
+    Arc::new(Missing)
+}
+
+/// Opens a file, or returns [`missing`] if the file is lost.
+///
+/// # Errors
+/// The cause is not the medium but, for example, permissions or the limit on open files.
+pub(crate) fn open_or_missing(folder: &dyn Folder, name: &str) -> crate::Result<Arc<dyn File>> {
+    /// `EIO`, and Linux's `EBADMSG` and `EUCLEAN`, with which file systems report corruption.
+    const MEDIA_ERRORS: [i32; 3] = [5, 74, 117];
+    let is_lost = |error: &io::Error| {
+        error.kind() == io::ErrorKind::NotFound
+            || error.raw_os_error().is_some_and(|code| MEDIA_ERRORS.contains(&code))
+    };
+    match folder.open(name) {
+        Err(error) if is_lost(&error) => Ok(missing()),
+        opened => opened.map_err(crate::cannot(format!("open {name}"))),
+    }
+}
+
+/// Reads bytes and checks them. A failed read is tried once more, so that a transient error is not
+/// reported as damage.
+///
+/// # Errors
+/// A description of the fault.
+pub(crate) fn read_checked(
+    file: &dyn File,
+    buffer: &mut [u8],
+    offset: u64,
+    is_valid: impl Fn(&[u8]) -> bool,
+) -> Result<(), String> {
+    let read = file.read_at(buffer, offset).or_else(|_| file.read_at(buffer, offset));
+    read.map_err(|error| error.to_string())?;
+    if is_valid(buffer) { Ok(()) } else { Err("checksum mismatch".into()) }
+}
+
+/// Returns the number in a file name such as `log-0000000012`.
+pub(crate) fn number_in(name: &str, prefix: &str) -> Option<u32> {
+    name.strip_prefix(prefix)?.parse().ok()
+}
+
+/// Reads a file through a buffer. Unreadable sectors read as zeros, which the caller's checksums
+/// detect.
+pub(crate) struct Reader<'a> {
+    file: &'a dyn File,
+    /// The length of the file; 0 if it is missing.
+    pub bytes: u64,
+    /// The end of the last sector that could not be read; 0 if there was none.
+    pub unreadable_until: u64,
+    start: u64,
+    window: Vec<u8>,
+}
+
+impl Reader<'_> {
+    const WINDOW_BYTES: u64 = 128 << 10;
+    const SECTOR_BYTES: u64 = crate::memory_fs::SECTOR_BYTES as u64;
+
+    pub fn of(file: &dyn File) -> Reader<'_> {
+        let bytes = file.bytes().unwrap_or(0);
+        Reader { file, bytes, unreadable_until: 0, start: 0, window: Vec::new() }
+    }
+
+    /// Returns `length` bytes at an offset, or `None` if the file ends earlier.
+    pub fn get(&mut self, offset: u64, length: usize) -> Option<&[u8]> {
+        let end = Some(offset + length as u64).filter(|end| *end <= self.bytes)?;
+        if offset < self.start || end > self.start + self.window.len() as u64 {
+            self.start = offset - offset % Self::SECTOR_BYTES;
+            let end = end.max(offset + Self::WINDOW_BYTES).min(self.bytes);
+            self.window.resize((end - self.start) as usize, 0);
+            if self.file.read_at(&mut self.window, self.start).is_err() {
+                let mut at = self.start;
+                for sector in self.window.chunks_mut(Self::SECTOR_BYTES as usize) {
+                    if self.file.read_at(sector, at).is_err() {
+                        sector.fill(0);
+                        self.unreadable_until = self.unreadable_until.max(at + Self::SECTOR_BYTES);
+                    }
+                    at += Self::SECTOR_BYTES;
+                }
+            }
+        }
+        Some(&self.window[(offset - self.start) as usize..][..length])
+    }
+}
+
 /// A folder of the system.
 pub struct Directory(PathBuf);
 

@@ -41,6 +41,10 @@ impl Filter {
         (!bytes.is_empty() && bytes.len().is_multiple_of(LINE_BYTES)).then_some(Filter(bytes))
     }
 
+    pub fn bytes(&self) -> Bytes {
+        self.0.clone()
+    }
+
     pub fn may_have(&self, name: &[u8]) -> bool {
         let (line, mut bits) = place(name, self.0.len());
         bits.all(|bit| self.0[line + bit / 8] & 1 << (bit % 8) != 0)

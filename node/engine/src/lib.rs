@@ -16,18 +16,22 @@
 //! | file | holds |
 //! |---|---|
 //! | `log-N` | batches in order, each with its number and a checksum: `src/log.rs` |
+//! | `keys-N` | a copy of the batches' headers and keys, until they are in tables |
 //! | `table-N` | names in order, in blocks with a checksum: `src/table.rs` |
-//! | `manifest` | which tables and old segments there are, and from where the log must be read again: `src/manifest.rs` |
+//! | `index-N` | a copy of the table's index and filter |
+//! | `manifest`, `manifest-copy` | which tables and old segments there are, and from where the log must be read again: `src/manifest.rs` |
 //!
 //! A read looks at the memtables and then at the tables, newest first, through a cache of their blocks. `src/version.rs` is all of them at one moment; `src/maintenance.rs` makes the
 //! next one from it: it writes memtables out, merges tables and collects segments, on two threads of its own or when it is told to.
 //!
 //! **After a crash** the log is read from where the newest table ends. Batches behind the last sync may be missing, never one before
-//! another. Whether something is missing that *was* synced the engine can mostly tell, because each batch says up to which number
-//! the log was safe when it was written ([`Engine::lost`]).
+//! another (`src/replay.rs`).
 //!
-//! **What the engine does not check**: values that lie in the log are given back as they are. Whoever stores them puts a checksum into
-//! them, of the name too.
+//! **Corruption costs only the damaged rows.** Headers, keys and values have separate checksums, and
+//! all metadata is stored twice. The engine opens whatever the condition of its files. A read of a
+//! row that is or may be damaged fails, and never returns an older version or `None`, until the row
+//! is written again or the caller [resolves](Engine::resolve_damage) the [`Damage`]
+//! (`src/damage.rs`). [`Engine::verify`] finds latent corruption (`src/verify.rs`).
 //!
 //! ```
 //! use atoll_engine::{Change, Directory, Engine, Settings};
@@ -52,28 +56,47 @@ mod manifest;
 mod memory_fs;
 mod memtable;
 mod merge;
+mod recovery;
+mod replay;
 mod table;
+mod verify;
 mod version;
 
-pub use damage::{Damage, Verified};
-pub use engine::{Change, Engine, Settings, Snapshot, newest_log};
+pub use damage::{Damage, Mutation, Verified};
+pub use engine::{Change, Engine, Settings, Snapshot};
 pub use files::{Directory, File, Folder};
 pub use memory_fs::{Corruption, MemoryFs, SECTOR_BYTES};
+pub use recovery::{NewestLog, newest_log};
 
-/// The engine cannot go on. After the first one nothing is written any more: nobody knows what is on the disk.
+/// A failed operation. A read fails only because of [damage](EngineError::damage), and the engine
+/// keeps working. After a failed write or sync the state of the disk is unknown, so the engine
+/// writes nothing more.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what}")]
 pub struct EngineError {
     what: String,
     /// There was no room on the disk.
     is_full: bool,
+    damage: Option<Box<Damage>>,
 }
 
 pub(crate) type Result<T> = std::result::Result<T, EngineError>;
 
 impl EngineError {
     pub(crate) fn new(what: impl Into<String>) -> EngineError {
-        EngineError { what: what.into(), is_full: false }
+        EngineError { what: what.into(), is_full: false, damage: None }
+    }
+
+    /// Returns the damage that made a read fail.
+    pub fn damage(&self) -> Option<&Damage> {
+        self.damage.as_deref()
+    }
+}
+
+impl From<Damage> for EngineError {
+    fn from(damage: Damage) -> EngineError {
+        let what = format!("stored data is damaged: {}", damage.cause);
+        EngineError { what, is_full: false, damage: Some(Box::new(damage)) }
     }
 }
 
@@ -83,5 +106,6 @@ pub(crate) fn cannot(what: impl std::fmt::Display) -> impl FnOnce(std::io::Error
     move |error| EngineError {
         what: format!("cannot {what}: {error}"),
         is_full: matches!(error.kind(), StorageFull | QuotaExceeded),
+        damage: None,
     }
 }

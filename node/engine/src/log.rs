@@ -1,17 +1,24 @@
-//! The log: batches in order, in segments.
+//! The write-ahead log (WAL): batches in order, in segments.
 //!
 //! ```text
-//!  0        4        8                16               24
-//!  +--------+--------+----------------+----------------+------ ... ------+----------+
-//!  | ATLB   | length | number         | synced         | rows            | checksum |   little endian, padded to 8 bytes
-//!  +--------+--------+----------------+----------------+------ ... ------+----------+
-//!            of rows  of this batch    the log was safe   per row: 0 removed or 1 written, length of the name u16,
-//!                                      up to this one     length of the value u32, name, value
+//!   log-N:    header | directory | long values | padding to 8 bytes | header ...
+//!   keys-N:   header | directory | padding | header ...
+//!
+//!   header:   magic 4 | offset in log-N u32 | directory length u32 | length of the values u32 |
+//!             batch number u64 | last synced batch u64 | directory checksum u64 | checksum u64
 //! ```
 //!
-//! The checksum covers everything before it. It depends on the segment's number and on a random one of the store. So what an earlier life of the
-//! file has left behind the last batch is never taken for one, nor what a value pretends to be: files are used again, because a file that is
-//! laid out on the disk costs less to sync.
+//! Numbers are little endian. The directory lists the rows as [`encode_row`] encodes them, with a
+//! checksum for each long value.
+//!
+//! `keys-N` is a second copy of the headers and directories, so that no single fault loses a key.
+//! It is written lazily, is never synced on the write path, and is removed when its segment is no
+//! longer needed for replay. It also holds *markers*: headers without rows that record how far the
+//! log is synced. Markers let replay distinguish corruption from a torn write.
+//!
+//! The header checksum depends on the segment number and on the store's random salt. Therefore
+//! neither a stored value nor the old content of a recycled file can be mistaken for a batch. Files
+//! are recycled because a file that is already allocated is cheaper to sync.
 
 use std::{
     ops::Range,
@@ -21,22 +28,36 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
-    Change, EngineError, File, Result, cannot,
-    key::{Key, Place, Slot},
+    Change, EngineError, File, Folder, Result, cannot,
+    damage::correct_bit,
+    files::{Reader, read_checked},
+    key::{BESIDE_BYTES_MAX, Key, Place, Slot, decode_row, encode_row, row_bytes},
 };
 
 /// A file of the log.
 pub(crate) struct Segment {
     pub number: u32,
-    file: Arc<dyn File>,
+    pub file: Arc<dyn File>,
     seed: u64,
     /// Why a sync has failed. The system says so once, to whoever asks first, and not to the next one.
     failed: Mutex<Option<EngineError>>,
     /// Where its batches end, once the log goes on elsewhere.
     end: OnceLock<u64>,
+    condition: Mutex<Condition>,
+}
+
+/// The worst fault found in a segment. It decides what happens to the file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Condition {
+    /// The file is recycled when it is no longer needed.
+    Intact,
+    /// The live values are moved out, and the file is kept for a while as `damaged-log-N`.
+    Damaged,
+    /// The file may hold batches that could not be replayed. It is kept as `unreplayed-log-N`.
+    Unreplayed,
 }
 
 /// A place between two batches.
@@ -48,29 +69,133 @@ pub(crate) struct Position {
     pub batch: u64,
 }
 
-/// A batch that was read.
-pub(crate) struct Batch {
-    pub number: u64,
-    pub rows: Vec<(Key, Slot)>,
-    /// Where it begins and ends.
-    pub begin: u64,
-    pub end: u64,
-    bytes: Bytes,
+/// The two files that hold a segment's headers and directories.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Source {
+    Log,
+    Keys,
 }
 
-const MAGIC: [u8; 4] = *b"ATLB";
-const HEADER_BYTES: usize = 24;
-const CHECKSUM_BYTES: usize = 8;
-const ROW_HEADER_BYTES: usize = 7;
-const ALIGNMENT: u64 = 8;
+/// The type of a record, stored as the last byte of the magic number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Batch = b'B' as isize,
+    /// A marker: the log is synced up to `synced`.
+    Synced = b'S' as isize,
+    /// A marker: additionally, the segment has no later batch.
+    End = b'E' as isize,
+}
+
+/// The header of a batch, or a marker.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Header {
+    pub kind: Kind,
+    offset: u32,
+    directory_bytes: u32,
+    value_bytes: u32,
+    pub number: u64,
+    /// The last batch that was on stable storage when this header was written.
+    pub synced: u64,
+    directory_checksum: u64,
+}
+
+const MAGIC: [u8; 3] = *b"ATL";
+const HEADER_BYTES: usize = 48;
+const CHECKSUM_AT: usize = 40;
+pub(crate) const ALIGNMENT: u64 = 8;
 
 /// So much is written at a time.
 const PIECE_BYTES: usize = 1 << 20;
 
+impl Header {
+    fn encode(&self, seed: u64) -> [u8; HEADER_BYTES] {
+        let mut bytes = [0; HEADER_BYTES];
+        bytes[..3].copy_from_slice(&MAGIC);
+        bytes[3] = self.kind as u8;
+        let short = [self.offset, self.directory_bytes, self.value_bytes].map(u32::to_le_bytes);
+        bytes[4..16].copy_from_slice(short.as_flattened());
+        let long = [self.number, self.synced, self.directory_checksum].map(u64::to_le_bytes);
+        bytes[16..CHECKSUM_AT].copy_from_slice(long.as_flattened());
+        let checksum = xxh3_64(&bytes[..CHECKSUM_AT]) ^ seed;
+        bytes[CHECKSUM_AT..].copy_from_slice(&checksum.to_le_bytes());
+        bytes
+    }
+
+    /// Returns the seed with which the bytes are a valid header.
+    fn seed_of(bytes: &[u8]) -> Option<u64> {
+        let seed = || xxh3_64(&bytes[..CHECKSUM_AT]) ^ long_at(bytes, CHECKSUM_AT);
+        bytes.starts_with(&MAGIC).then(seed)
+    }
+
+    fn decode(bytes: &[u8], seed: u64) -> Option<Header> {
+        Header::seed_of(bytes).filter(|found| *found == seed)?;
+        let mut kinds = [Kind::Batch, Kind::Synced, Kind::End].into_iter();
+        let kind = kinds.find(|kind| *kind as u8 == bytes[3])?;
+        let [offset, directory_bytes, value_bytes] = [4, 8, 12].map(|at| long_at(bytes, at) as u32);
+        let [number, synced, directory_checksum] = [16, 24, 32].map(|at| long_at(bytes, at));
+        Some(Header {
+            kind,
+            offset,
+            directory_bytes,
+            value_bytes,
+            number,
+            synced,
+            directory_checksum,
+        })
+    }
+
+    /// Returns the size of the record in one of the two files, without padding.
+    fn bytes(&self, source: Source) -> u64 {
+        let values = if source == Source::Log { self.value_bytes } else { 0 };
+        HEADER_BYTES as u64 + u64::from(self.directory_bytes) + u64::from(values)
+    }
+
+    /// Returns the offset of the record that follows this one, given this one's offset.
+    pub fn next(&self, source: Source, at: u64) -> u64 {
+        (at + self.bytes(source)).next_multiple_of(ALIGNMENT)
+    }
+
+    /// Returns the offset in `log-N` at which the batch ends, without padding.
+    pub fn end(&self) -> u64 {
+        u64::from(self.offset) + self.bytes(Source::Log)
+    }
+
+    /// Reads the directory of the batch whose header is at `at`. Returns `None` if the directory
+    /// is corrupt, unless `corrects` is set and the fault is a single bit.
+    pub fn rows(&self, reader: &mut Reader, at: u64, corrects: bool) -> Option<Vec<(Key, Slot)>> {
+        let is_valid = |bytes: &[u8]| xxh3_64(bytes) == self.directory_checksum;
+        let mut bytes = reader.get(at + HEADER_BYTES as u64, self.directory_bytes as usize)?;
+        let mut corrected;
+        if !is_valid(bytes) {
+            corrected = corrects.then(|| bytes.to_vec())?;
+            correct_bit(&mut corrected, is_valid)?;
+            bytes = &corrected;
+        }
+        let mut rows = Vec::new();
+        while !bytes.is_empty() {
+            let (name, slot, rest) = decode_row(bytes);
+            rows.push((Key::new(name), slot));
+            bytes = rest;
+        }
+        Some(rows)
+    }
+}
+
+fn long_at(bytes: &[u8], at: usize) -> u64 {
+    u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
+}
+
 impl Segment {
     pub fn new(number: u32, salt: u64, file: Arc<dyn File>) -> Segment {
         let seed = salt.wrapping_add(u64::from(number));
-        Segment { number, file, seed, failed: Mutex::default(), end: OnceLock::new() }
+        let condition = Mutex::new(Condition::Intact);
+        Segment { number, file, seed, failed: Mutex::default(), end: OnceLock::new(), condition }
+    }
+
+    /// Recovers the store's salt from the first header in one of the files of segment `number`.
+    pub fn salt_in(file: &dyn File, number: u32) -> Option<u64> {
+        let seed = Header::seed_of(Reader::of(file).get(0, HEADER_BYTES)?)?;
+        Some(seed.wrapping_sub(u64::from(number)))
     }
 
     pub fn close(&self, end: u64) {
@@ -83,6 +208,16 @@ impl Segment {
 
     pub fn name(number: u32) -> String {
         format!("log-{number:010}")
+    }
+
+    pub fn condition(&self) -> Condition {
+        *self.condition.lock()
+    }
+
+    /// Records a fault. The condition never improves.
+    pub fn degrade(&self, to: Condition) {
+        let mut condition = self.condition.lock();
+        *condition = to.max(*condition);
     }
 
     pub fn sync(&self) -> Result<()> {
@@ -98,51 +233,87 @@ impl Segment {
         self.file.bytes().map_err(cannot("look at the log"))
     }
 
-    /// A value that lies here.
-    pub fn value(&self, place: Place) -> Result<Bytes> {
+    /// Reads a long value and verifies its checksum.
+    ///
+    /// # Errors
+    /// A description of the fault.
+    pub fn value(&self, place: Place) -> std::result::Result<Bytes, String> {
         let mut value = vec![0; place.length as usize];
-        let read = self.file.read_at(&mut value, u64::from(place.offset));
-        read.map_err(cannot("read a value from the log"))?;
+        read_checked(&*self.file, &mut value, place.offset.into(), |value| place.matches(value))
+            .inspect_err(|_| self.degrade(Condition::Damaged))?;
         Ok(value.into())
     }
 
-    /// Writes a batch from an offset on. Returns what each row has become, and where the batch ends.
+    /// Writes a batch from an offset on, and queues the copy of its header and directory. Returns
+    /// what each row has become, and where the batch ends.
     pub fn append(
         &self,
         at: Position,
         synced: u64,
         changes: &[Change],
         buffer: &mut Vec<u8>,
+        keys: &Mutex<KeyLog>,
     ) -> Result<(Vec<Slot>, u64)> {
-        buffer.clear();
-        let length = changes.iter().map(Change::bytes).sum::<usize>();
-        let end = at.offset + (HEADER_BYTES + length + CHECKSUM_BYTES) as u64;
-        if u32::try_from(end).is_err() {
+        let values = changes.iter().filter_map(|change| change.value.as_ref());
+        let values = values.filter(|value| value.len() > BESIDE_BYTES_MAX);
+        let value_bytes: usize = values.clone().map(Bytes::len).sum();
+        let size = |row: &Change| row_bytes(row.name.len(), row.value.as_ref().map(Bytes::len));
+        let directory_bytes: usize = changes.iter().map(size).sum();
+        let length = HEADER_BYTES + directory_bytes + value_bytes;
+        if u32::try_from(at.offset + length as u64).is_err() {
             return Err(EngineError::new(format!(
                 "a batch of {length} bytes is too large for the log"
             )));
         }
-        let mut out = Writer { segment: self, at: at.offset, buffer, hasher: self.hasher() };
-        out.put(&MAGIC)?;
-        out.put(&(length as u32).to_le_bytes())?;
-        out.put(&(at.batch + 1).to_le_bytes())?;
-        out.put(&synced.to_le_bytes())?;
+
+        buffer.clear();
+        buffer.resize(HEADER_BYTES, 0);
+        let mut next_value = at.offset as u32 + (HEADER_BYTES + directory_bytes) as u32;
         let mut slots = Vec::with_capacity(changes.len());
         for Change { name, value } in changes {
-            let length = value.as_ref().map_or(0, Bytes::len);
-            out.put(&[u8::from(value.is_some())])?;
-            out.put(&(name.len() as u16).to_le_bytes())?;
-            out.put(&(length as u32).to_le_bytes())?;
-            out.put(name)?;
-            let offset = (out.at + out.buffer.len() as u64) as u32;
-            slots.push(Slot::of(
-                value.as_ref(),
-                Place { segment: self.number, offset, length: length as u32 },
-            ));
-            out.put(value.as_deref().unwrap_or_default())?;
+            let slot = match value {
+                None => Slot::Gone,
+                Some(value) if value.len() <= BESIDE_BYTES_MAX => Slot::Beside(value[..].into()),
+                Some(value) => {
+                    let (offset, length) = (next_value, value.len() as u32);
+                    next_value += length;
+                    let checksum = Place::checksum_of(value);
+                    Slot::Apart(Place { segment: self.number, offset, length, checksum })
+                }
+            };
+            encode_row(name, &slot, buffer);
+            slots.push(slot);
         }
-        out.finish()?;
-        Ok((slots, end.next_multiple_of(ALIGNMENT)))
+        let header = Header {
+            kind: Kind::Batch,
+            offset: at.offset as u32,
+            directory_bytes: directory_bytes as u32,
+            value_bytes: value_bytes as u32,
+            number: at.batch + 1,
+            synced,
+            directory_checksum: xxh3_64(&buffer[HEADER_BYTES..]),
+        };
+        buffer[..HEADER_BYTES].copy_from_slice(&header.encode(self.seed));
+        keys.lock().push(buffer)?;
+
+        let mut offset = at.offset;
+        let mut write = |bytes: &[u8]| {
+            let written = self.file.write_at(bytes, offset);
+            offset += bytes.len() as u64;
+            written.map_err(cannot("write to the log"))
+        };
+        for value in values {
+            if buffer.len() + value.len() > PIECE_BYTES {
+                write(buffer)?;
+                buffer.clear();
+            }
+            match value.len() > PIECE_BYTES {
+                true => write(value)?,
+                false => buffer.extend_from_slice(value),
+            }
+        }
+        write(buffer)?;
+        Ok((slots, header.next(Source::Log, at.offset)))
     }
 
     pub fn write_zeros(&self, range: Range<u64>) -> Result<()> {
@@ -150,162 +321,135 @@ impl Segment {
         self.file.write_at(&zeros, range.start).map_err(cannot("write to the log"))
     }
 
-    /// The batch that begins there, if a whole one does.
-    pub fn read(&self, at: u64, file_bytes: u64) -> Result<Option<Batch>> {
-        let failed = || cannot("read the log");
-        let left = file_bytes.saturating_sub(at);
-        let mut header = [0; HEADER_BYTES];
-        if left < (HEADER_BYTES + CHECKSUM_BYTES) as u64 {
-            return Ok(None);
-        }
-        self.file.read_at(&mut header, at).map_err(failed())?;
-        let length = u32::from_le_bytes(header[4..8].try_into().expect("four bytes")) as usize;
-        if header[..4] != MAGIC || left < (HEADER_BYTES + length + CHECKSUM_BYTES) as u64 {
-            return Ok(None);
-        }
-        let mut bytes = vec![0; length + CHECKSUM_BYTES];
-        self.file.read_at(&mut bytes, at + HEADER_BYTES as u64).map_err(failed())?;
-        let checksum = bytes.split_off(length);
-        let mut hasher = self.hasher();
-        hasher.update(&header);
-        hasher.update(&bytes);
-        if hasher.digest().to_le_bytes()[..] != checksum[..] {
-            return Ok(None);
-        }
-        let number = number_at(&header, 8);
-        let bytes = Bytes::from(bytes);
-        let rows = self.rows(&bytes, at + HEADER_BYTES as u64);
-        let end = at + (HEADER_BYTES + length + CHECKSUM_BYTES) as u64;
-        let end = end.next_multiple_of(ALIGNMENT);
-        let rows = rows.ok_or_else(|| EngineError::new("a batch is not what it was"))?;
-        Ok(Some(Batch { number, rows, begin: at, end, bytes }))
+    /// Returns the header at an offset if it is intact.
+    pub fn header(&self, reader: &mut Reader, source: Source, at: u64) -> Option<Header> {
+        self.decode(reader.get(at, HEADER_BYTES)?, source, at)
     }
 
-    fn rows(&self, bytes: &Bytes, begin: u64) -> Option<Vec<(Key, Slot)>> {
-        let (mut rows, mut at) = (Vec::new(), 0);
-        while at < bytes.len() {
-            let header = bytes.get(at..at + ROW_HEADER_BYTES)?;
-            let name_bytes = usize::from(u16::from_le_bytes(header[1..3].try_into().ok()?));
-            let length = u32::from_le_bytes(header[3..7].try_into().ok()?);
-            let name_at = at + ROW_HEADER_BYTES;
-            let value_at = name_at + name_bytes;
-            at = value_at + length as usize;
-            let value = (header[0] == 1).then(|| bytes.slice(value_at..at));
-            let offset = (begin + value_at as u64) as u32;
-            let slot = Slot::of(value.as_ref(), Place { segment: self.number, offset, length });
-            rows.push((Key::new(bytes.get(name_at..value_at)?), slot));
-        }
-        Some(rows)
+    fn decode(&self, bytes: &[u8], source: Source, at: u64) -> Option<Header> {
+        let header = Header::decode(bytes, self.seed)?;
+        (source == Source::Keys || u64::from(header.offset) == at).then_some(header)
     }
 
-    /// Whether somewhere behind this place there is a batch that was written when the one after `last` was safe.
-    ///
-    /// What lies there may be anything, also values that look like batches: little more is read than there is.
-    pub fn proves_loss(&self, from: u64, last: u64) -> Result<bool> {
-        let file_bytes = self.bytes()?;
-        let batches_max = file_bytes / (HEADER_BYTES + CHECKSUM_BYTES) as u64;
-        let mut left = 2 * file_bytes;
-        let mut piece = vec![0; PIECE_BYTES];
-        let mut begin = from.next_multiple_of(ALIGNMENT);
-        while begin < file_bytes {
-            let length = (file_bytes - begin).min(PIECE_BYTES as u64) as usize;
-            let piece = &mut piece[..length];
-            self.file.read_at(piece, begin).map_err(cannot("read the log"))?;
-            for at in (0..length.saturating_sub(HEADER_BYTES)).step_by(ALIGNMENT as usize) {
-                let header = &piece[at..at + HEADER_BYTES];
-                if header[..4] != MAGIC {
-                    continue;
-                }
-                let (number, synced) = (number_at(header, 8), number_at(header, 16));
-                if synced <= last || number <= synced || number - last > batches_max {
-                    continue;
-                }
-                let bytes =
-                    u64::from(u32::from_le_bytes([header[4], header[5], header[6], header[7]]));
-                left = left.saturating_sub(bytes);
-                if left == 0 {
-                    return Ok(false);
-                }
-                if self.read(begin + at as u64, file_bytes)?.is_some() {
-                    return Ok(true);
-                }
+    /// Returns all headers from an offset to the end of the file, each with its offset. The search
+    /// corrects a flipped bit in a header, and steps over any other damage.
+    pub fn headers(&self, reader: &mut Reader, source: Source, from: u64) -> Vec<(Header, u64)> {
+        let (mut headers, mut at, mut expected) = (Vec::new(), from, from);
+        while let Some(bytes) = reader.get(at, HEADER_BYTES) {
+            let mut header = self.decode(bytes, source, at);
+            if header.is_none() && at == expected {
+                let mut bytes = bytes.to_vec();
+                correct_bit(&mut bytes, |bytes| self.decode(bytes, source, at).is_some());
+                header = self.decode(&bytes, source, at);
             }
-            // a header may lie across two pieces
-            begin += if length < PIECE_BYTES { length } else { length - 2 * HEADER_BYTES } as u64;
+            match header {
+                Some(header) => {
+                    headers.push((header, at));
+                    at = header.next(source, at);
+                    expected = at;
+                }
+                None => at += ALIGNMENT,
+            }
         }
-        Ok(false)
-    }
-
-    fn hasher(&self) -> Xxh3 {
-        Xxh3::with_seed(self.seed)
-    }
-}
-
-fn number_at(header: &[u8], at: usize) -> u64 {
-    u64::from_le_bytes(header[at..at + 8].try_into().expect("eight bytes"))
-}
-
-impl Batch {
-    /// The bytes of a value in this batch.
-    pub fn value(&self, place: Place) -> Bytes {
-        let at = (u64::from(place.offset) - self.begin) as usize - HEADER_BYTES;
-        self.bytes.slice(at..at + place.length as usize)
+        headers
     }
 }
 
-/// Writes piece by piece what belongs to one batch.
-struct Writer<'a> {
-    segment: &'a Segment,
-    /// Where the buffer goes.
-    at: u64,
-    buffer: &'a mut Vec<u8>,
-    hasher: Xxh3,
+/// Returns a long value if it is intact.
+pub(crate) fn value_in<'a>(reader: &'a mut Reader, place: Place) -> Option<&'a [u8]> {
+    reader.get(place.offset.into(), place.length as usize).filter(|value| place.matches(value))
 }
 
-impl Writer<'_> {
-    fn put(&mut self, bytes: &[u8]) -> Result<()> {
-        if self.buffer.len() + bytes.len() > PIECE_BYTES {
-            self.write_out()?;
+/// The writer of `keys-N` for the current segment.
+pub(crate) struct KeyLog {
+    pub number: u32,
+    file: Arc<dyn File>,
+    seed: u64,
+    pending: Vec<u8>,
+    /// Bytes in the file.
+    pub written: u64,
+    /// The batch number in the last marker.
+    marked: u64,
+    is_synced: bool,
+}
+
+impl KeyLog {
+    /// Pending records are written when they reach this size, and by [`KeyLog::tick`].
+    const PENDING_BYTES_MAX: usize = 64 << 10;
+
+    pub fn name(number: u32) -> String {
+        format!("keys-{number:010}")
+    }
+
+    /// Creates the file. The name of the segment must be durable already, because replay takes a
+    /// `keys-N` without a `log-N` for data loss.
+    pub fn create(folder: &dyn Folder, segment: &Segment, synced: u64) -> Result<KeyLog> {
+        let (number, seed) = (segment.number, segment.seed);
+        let name = KeyLog::name(number);
+        let file = folder.create(&name).and_then(|file| folder.sync().map(|()| file));
+        let file = file.map_err(cannot(format!("create {name}")))?;
+        let pending = Vec::new();
+        Ok(KeyLog { number, file, seed, pending, written: 0, marked: synced, is_synced: true })
+    }
+
+    fn push(&mut self, record: &[u8]) -> Result<()> {
+        self.pending.extend_from_slice(record);
+        self.pending.resize(self.pending.len().next_multiple_of(ALIGNMENT as usize), 0);
+        if self.pending.len() >= Self::PENDING_BYTES_MAX { self.write() } else { Ok(()) }
+    }
+
+    fn write(&mut self) -> Result<()> {
+        let written = self.file.write_at(&self.pending, self.written);
+        match written.map_err(cannot(format_args!("write keys-{:010}", self.number))) {
+            Ok(()) => self.written += self.pending.len() as u64,
+            Err(error) if error.is_full => {} // only redundancy is lost
+            Err(error) => return Err(error),
         }
-        if bytes.len() > PIECE_BYTES {
-            self.hasher.update(bytes);
-            self.write(bytes)?;
-            self.at += bytes.len() as u64;
-        } else {
-            self.buffer.extend_from_slice(bytes);
-        }
+        self.pending.clear();
+        self.is_synced = false;
         Ok(())
     }
 
-    fn write_out(&mut self) -> Result<()> {
-        self.hasher.update(self.buffer);
-        self.write(self.buffer)?;
-        self.at += self.buffer.len() as u64;
-        self.buffer.clear();
-        Ok(())
+    fn mark(&mut self, kind: Kind, synced: u64) -> Result<()> {
+        let header = Header {
+            kind,
+            offset: 0,
+            directory_bytes: 0,
+            value_bytes: 0,
+            number: synced,
+            synced,
+            directory_checksum: xxh3_64(&[]),
+        };
+        self.pending.extend_from_slice(&header.encode(self.seed));
+        self.marked = synced;
+        self.write()
     }
 
-    fn finish(mut self) -> Result<()> {
-        self.hasher.update(self.buffer);
-        self.buffer.extend_from_slice(&self.hasher.digest().to_le_bytes());
-        self.write(self.buffer)?;
-        self.buffer.clear();
-        Ok(())
+    /// Writes the pending records and a marker. If there was nothing to write, which means that
+    /// the engine is idle, syncs the file instead.
+    pub fn tick(keys: &Mutex<KeyLog>, synced: u64) -> Result<()> {
+        let mut keys = keys.lock();
+        if synced > keys.marked || !keys.pending.is_empty() {
+            let synced = synced.max(keys.marked);
+            return keys.mark(Kind::Synced, synced);
+        }
+        let file = (!std::mem::replace(&mut keys.is_synced, true)).then(|| keys.file.clone());
+        drop(keys); // writers do not wait for the sync
+        file.map_or(Ok(()), |file| sync_keys(&*file))
     }
 
-    fn write(&self, bytes: &[u8]) -> Result<()> {
-        self.segment.file.write_at(bytes, self.at).map_err(cannot("write to the log"))
+    /// Durably records that the segment ends with this batch, which must be synced.
+    pub fn finish(&mut self, last: u64) -> Result<()> {
+        self.mark(Kind::End, last)?;
+        sync_keys(&*self.file)
     }
 }
 
-impl Change {
-    /// Bytes that it takes in the log.
-    fn bytes(&self) -> usize {
-        ROW_HEADER_BYTES + self.name.len() + self.value.as_ref().map_or(0, Bytes::len)
-    }
+fn sync_keys(file: &dyn File) -> Result<()> {
+    file.sync().map_err(cannot("sync the copy of the log's keys"))
 }
 
-/// Bytes that a row takes in the log.
+/// Bytes that a row with a long value takes in the log.
 pub(crate) fn in_log(name_bytes: usize, value_bytes: u32) -> u64 {
-    (ROW_HEADER_BYTES + name_bytes) as u64 + u64::from(value_bytes)
+    row_bytes(name_bytes, Some(value_bytes as usize)) as u64 + u64::from(value_bytes)
 }

@@ -6,22 +6,30 @@
 
 use std::{
     collections::BTreeMap,
-    ops::Bound,
+    ops::{Bound, Range},
     sync::{Arc, atomic::Ordering},
     thread::{self, JoinHandle},
+    time::Duration,
 };
 
+use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 
 use crate::{
     Change, EngineError, Result,
+    damage::set_aside,
     engine::Core,
+    files::Reader,
     key::{Key, Slot},
-    log::Segment,
-    merge::{Merged, Rows},
-    table::{Table, TableWriter},
-    version::Version,
+    log::{Condition, KeyLog, Position, Segment, Source, value_in},
+    merge::Merged,
+    recovery::keep_unreplayed,
+    table::{Table, write_table},
+    version::{Version, memtable_rows},
 };
+
+/// The interval at which the flush thread calls [`Core::tick`].
+const TICK: Duration = Duration::from_millis(250);
 
 /// What there is to do, for those who wait for it.
 #[derive(Default)]
@@ -85,15 +93,18 @@ impl Duties {
         Ok(())
     }
 
-    /// Does something as often as it is due, until the engine is closed or has failed.
-    fn follow(&self, core: &Core, step: impl Fn(&Core) -> Result<bool>) {
+    /// Does something as often as it is due, until the engine is closed or has failed. With `ticks`,
+    /// also calls [`Core::tick`] after each interval without work.
+    fn follow(&self, core: &Core, step: impl Fn(&Core) -> Result<bool>, ticks: bool) {
+        let mut is_tick_due = false;
         loop {
             let seen = self.state.lock().changes;
             loop {
                 if self.state.lock().is_stopping {
                     return;
                 }
-                match core.is_well().and_then(|()| step(core)) {
+                let tick = |()| if std::mem::take(&mut is_tick_due) { core.tick() } else { Ok(()) };
+                match core.is_well().and_then(tick).and_then(|()| step(core)) {
                     Ok(true) => {}
                     Ok(false) => break,
                     Err(error) => {
@@ -104,25 +115,31 @@ impl Duties {
             }
             let mut state = self.state.lock();
             let unchanged = |state: &mut State| state.changes == seen && !state.is_stopping;
-            self.changed.wait_while(&mut state, unchanged);
+            if ticks {
+                is_tick_due = self.changed.wait_while_for(&mut state, unchanged, TICK).timed_out();
+            } else {
+                self.changed.wait_while(&mut state, unchanged);
+            }
         }
     }
 }
 
 /// The threads of an engine: writers wait for the first one, so it does nothing else.
 pub(crate) fn begin(core: &Arc<Core>) -> Result<Vec<JoinHandle<()>>> {
-    let thread = |name: &str, step: fn(&Core) -> Result<bool>| {
+    let thread = |name: &str, step: fn(&Core) -> Result<bool>, ticks| {
         let core = core.clone();
         let spawned = thread::Builder::new().name(name.into());
-        let spawned = spawned.spawn(move || core.duties.follow(&core, step));
+        let spawned = spawned.spawn(move || core.duties.follow(&core, step, ticks));
         spawned.map_err(|error| EngineError::new(format!("no thread for the engine: {error}")))
     };
-    Ok(vec![thread("atoll-tables", write_out)?, thread("atoll-merge", tidy)?])
+    Ok(vec![thread("atoll-tables", write_out, true)?, thread("atoll-merge", tidy, false)?])
 }
 
 /// One of the things that are due.
 pub(crate) fn step(core: &Core) -> Result<bool> {
     core.is_well()?;
+    core.tick()?; // the first tick writes, the second syncs
+    core.tick()?;
     Ok(write_out(core)? || tidy(core)?)
 }
 
@@ -130,8 +147,7 @@ fn tidy(core: &Core) -> Result<bool> {
     if core.duties.takes_reclaim() {
         return reclaim(core).map(|()| true);
     }
-    let run = due(&core.version().tables);
-    Ok(merge(core, run)? || let_go(core)? || collect(core, u32::MAX, is_mostly_waste)?)
+    Ok(merge_next(core, due)? || let_go(core)? || collect(core, u32::MAX, is_mostly_waste)?)
 }
 
 /// Writes the oldest closed memtable out as a table.
@@ -141,42 +157,30 @@ fn write_out(core: &Core) -> Result<bool> {
     let end = oldest.end().expect("only the first one is written to");
     // a table must not name values that a crash can take away; full segments are synced already
     version.segments[&end.segment].sync()?;
-    let rows = Version { memtables: vec![oldest.clone()], ..Version::default() };
-    let is_oldest = version.tables.is_empty();
-    let table = write(core, rows.rows(Bound::Unbounded), oldest.len() as u64, is_oldest)?;
+    let rows = Merged::of([memtable_rows(oldest, Bound::Unbounded)]);
+    let table = write(core, (rows, oldest.len() as u64), end, version.tables.is_empty())?;
     core.install(|version| {
         version.memtables.pop();
         version.tables.splice(0..0, table.clone());
         version.in_tables = end;
     })?;
+    for number in version.in_tables.segment..end.segment {
+        drop(core.folder.remove(&KeyLog::name(number))); // else the next opening removes it
+    }
     core.duties.wake();
     Ok(true)
 }
 
-/// Writes rows as a table, so many at most. No table if nothing is left.
-fn write(core: &Core, rows: Merged, rows_max: u64, is_oldest: bool) -> Result<Option<Arc<Table>>> {
+/// Calls [`write_table`] with the next table number.
+fn write(
+    core: &Core,
+    rows: (Merged, u64),
+    end: Position,
+    is_oldest: bool,
+) -> Result<Option<Arc<Table>>> {
     let number = core.next_table.fetch_add(1, Ordering::Relaxed);
-    let filtered = (!is_oldest || rows_max <= FILTERED_MAX).then_some(rows_max);
-    let fill = || {
-        let mut table = TableWriter::create(&*core.folder, number, filtered)?;
-        for row in rows {
-            let (key, slot) = row?;
-            if !is_oldest || slot != Slot::Gone {
-                table.add(&key, &slot)?; // what was removed must hide what older tables say
-            }
-        }
-        table.finish()
-    };
-    let table = fill().map(|table| (table.rows > 0).then(|| Arc::new(table)));
-    if !matches!(table, Ok(Some(_))) {
-        drop(core.folder.remove(&Table::name(number))); // else it goes when the engine is opened
-    }
-    table
+    write_table(&*core.folder, &core.shared, number, rows, end, is_oldest)
 }
-
-/// The oldest table has a filter up to so many rows, which takes 12 MB of memory. It holds nearly all rows, so in a larger store only new
-/// ones would gain by it: each costs the read of a block.
-const FILTERED_MAX: u64 = 8 << 20;
 
 /// How many of the newest tables shall become one.
 ///
@@ -196,29 +200,61 @@ fn due(tables: &[Arc<Table>]) -> usize {
 
 const RUN_MIN: usize = 4;
 
-/// Makes one table of the newest ones.
-fn merge(core: &Core, run: usize) -> Result<bool> {
+/// Merges the newest tables, as many as `run` selects, or rewrites a table whose holes are all
+/// resolved. Returns true if there was something to do.
+///
+/// A table with an unresolved hole is not merged. The tables on either side of it are merged
+/// separately, which preserves the distinction between rows newer and older than the hole.
+fn merge_next(core: &Core, run: fn(&[Arc<Table>]) -> usize) -> Result<bool> {
     let version = core.version();
-    if run < 2 {
-        return Ok(false);
+    let mut start = 0;
+    for tables in version.tables.split(|table| !version.open_holes(table).is_empty()) {
+        let run = run(tables);
+        let range = match tables.iter().position(|table| !table.holes().is_empty()) {
+            _ if run >= 2 => start..start + run,
+            Some(index) => start + index..start + index + 1,
+            None => 0..0,
+        };
+        if !range.is_empty() {
+            return merge(core, &version, range);
+        }
+        start += tables.len() + 1;
     }
-    let (merged, older) = version.tables.split_at(run);
-    let rows = merged.iter().map(|table| Box::new(table.clone().rows(Bound::Unbounded)) as Rows);
+    Ok(false)
+}
+
+/// Replaces adjacent tables with one.
+fn merge(core: &Core, version: &Arc<Version>, range: Range<usize>) -> Result<bool> {
+    let is_oldest = range.end == version.tables.len();
+    let merged = &version.tables[range];
+    let rows = Merged::of(merged.iter().map(|table| version.table_rows(table, Bound::Unbounded)));
     let rows_max = merged.iter().map(|table| table.rows).sum();
-    let table = match write(core, Merged::of(rows), rows_max, older.is_empty()) {
+    let end = merged.iter().map(|table| table.end).max_by_key(|end| end.batch).unwrap_or_default();
+    let table = match write(core, (rows, rows_max), end, is_oldest) {
         Err(error) if error.is_full => {
             tracing::warn!(why = %error, "no room to merge tables; later");
             return Ok(false);
+        }
+        Err(error) if error.damage().is_some() => {
+            // Find all holes now, so that each does not abort a merge of its own.
+            for table in merged {
+                (0..).map_while(|block| table.verify_block(block)).for_each(drop);
+            }
+            return Ok(true);
         }
         table => table?,
     };
     core.install(|version| {
         let newest = version.tables.iter().position(|table| table.number == merged[0].number);
         let newest = newest.expect("nobody else merges");
-        version.tables.splice(newest..newest + run, table.clone());
+        version.tables.splice(newest..newest + merged.len(), table.clone());
     })?;
     for table in merged {
-        drop(core.folder.remove(&Table::name(table.number)));
+        match table.holes().is_empty() {
+            true => drop(core.folder.remove(&Table::name(table.number))),
+            false => set_aside(&*core.folder, &Table::name(table.number)),
+        }
+        drop(core.folder.remove(&Table::index_name(table.number)));
     }
     Ok(true)
 }
@@ -229,24 +265,32 @@ fn is_mostly_waste(needed: u64, end: u64, segment_bytes: u64) -> bool {
 }
 
 /// Begins to give a segment back that was full before `below`: what is needed of it is appended to the log again.
+/// A corrupt segment is collected however much of it is needed.
 fn collect(core: &Core, below: u32, is_waste: fn(u64, u64, u64) -> bool) -> Result<bool> {
     let version = core.version();
     let mut needed: BTreeMap<u32, u64> = BTreeMap::new();
     for (segment, bytes) in version.tables.iter().flat_map(|table| &table.needs) {
         *needed.entry(*segment).or_default() += bytes;
     }
-    let moved: Vec<u32> = core.moved.lock().keys().copied().collect();
+    if version.tables.iter().all(|table| version.open_holes(table).is_empty()) {
+        core.pinned.lock().clear();
+    }
+    let mut skipped = core.pinned.lock().clone();
+    skipped.extend(core.moved.lock().keys());
     let full = version.segments.range(..version.in_tables.segment.min(below));
-    let full = full.filter(|(number, _)| !moved.contains(number)).map(|(number, segment)| {
+    let full = full.filter(|(number, _)| !skipped.contains(number)).map(|(number, segment)| {
         (needed.get(number).copied().unwrap_or(0), segment, segment.end().expect("it is full"))
     });
-    let waste =
-        full.filter(|(needed, _, end)| is_waste(*needed, *end, core.settings.segment_bytes));
+    let waste = full.filter(|(needed, segment, end)| {
+        is_waste(*needed, *end, core.settings.segment_bytes)
+            || segment.condition() != Condition::Intact
+    });
     let Some((needed, segment, end)) = waste.min_by_key(|(needed, ..)| *needed) else {
         return Ok(false);
     };
-    if needed > 0 {
-        relocate(core, segment, end)?;
+    if needed > 0 && !relocate(core, segment, end)? {
+        core.pinned.lock().insert(segment.number);
+        return Ok(true);
     }
     let last = if needed > 0 { core.last_batch() } else { 0 };
     core.moved.lock().insert(segment.number, last);
@@ -266,12 +310,19 @@ fn let_go(core: &Core) -> Result<bool> {
     drop(moved);
     let segment = version.segments[&number].clone();
     drop(version);
+    let (name, end) = (Segment::name(number), segment.end().expect("it is full"));
+    // A corrupt file is renamed first: after a crash, the next opening would remove it.
+    let condition = segment.condition();
+    match condition {
+        Condition::Intact => {}
+        Condition::Damaged => set_aside(&*core.folder, &name),
+        Condition::Unreplayed => keep_unreplayed(&*core.folder, &name)?,
+    }
     core.install(|version| {
         Arc::make_mut(&mut version.segments).remove(&number);
     })?;
-    let (name, end) = (Segment::name(number), segment.end().expect("it is full"));
     let mut spare = core.spare.lock();
-    let is_usual = end <= 2 * core.settings.segment_bytes;
+    let is_usual = end <= 2 * core.settings.segment_bytes && condition == Condition::Intact;
     // nobody reads it any more
     if spare.len() < SPARE_MAX && is_usual && Arc::into_inner(segment).is_some() {
         spare.push(name);
@@ -284,64 +335,75 @@ fn let_go(core: &Core) -> Result<bool> {
 /// So many files are kept to be used anew.
 const SPARE_MAX: usize = 1;
 
-/// Appends again what is needed of a segment, and makes sure that it is safe there.
-fn relocate(core: &Core, segment: &Segment, end: u64) -> Result<()> {
-    let mut at = 0;
+/// Appends again what is needed of a segment, and makes sure that it is safe there. Returns false
+/// if the segment is still needed, because a hole hides whether some of its rows are current.
+///
+/// A row whose value is corrupt is reported and stays as it is, so reads of it continue to fail.
+fn relocate(core: &Core, segment: &Segment, end: u64) -> Result<bool> {
+    let (mut reader, mut at, mut is_complete) = (Reader::of(&*segment.file), 0, true);
     while at < end {
-        let Some(batch) = segment.read(at, end)? else {
-            // the frame around the values is damaged; the tables know, too, where they lie
-            tracing::warn!(segment = segment.number, at, "a batch in the log is damaged");
-            relocate_by_tables(core, segment)?;
+        let header = segment.header(&mut reader, Source::Log, at);
+        let batch = header.and_then(|header| Some((header, header.rows(&mut reader, at, false)?)));
+        let Some((header, rows)) = batch else {
+            // The directory is corrupt, but the index also knows where the values are.
+            segment.degrade(Condition::Damaged);
+            let version = core.version();
+            for row in version.rows(Bound::Unbounded) {
+                is_complete &= match row {
+                    Ok(row) => relocate_rows(core, segment, &mut reader, vec![row])?,
+                    Err(_) => false,
+                };
+            }
             break;
         };
-        let apart = batch.rows.iter().filter_map(|(key, slot)| match slot {
-            Slot::Apart(place) => Some((key.clone(), *place)),
-            Slot::Gone | Slot::Beside(_) => None,
-        });
-        let version = core.version();
-        let mut moved = Vec::new();
-        for (key, place) in apart {
-            if version.get(&key, &core.blocks)? == Some(Slot::Apart(place)) {
-                let value = Some(batch.value(place));
-                moved.push((Slot::Apart(place), Change { name: key.name().to_vec(), value }));
-            }
-        }
-        for moved in moved.chunks(MOVED_AT_ONCE) {
-            append_unchanged(core, moved)?;
-        }
-        at = batch.end;
+        is_complete &= relocate_rows(core, segment, &mut reader, rows)?;
+        at = header.next(Source::Log, at);
     }
-    core.sync()
+    core.sync().map(|()| is_complete)
 }
 
 /// A writer waits for so many rows at most.
 const MOVED_AT_ONCE: usize = 32;
 
-/// Appends rows again that still lie where they did.
-fn append_unchanged(core: &Core, rows: &[(Slot, Change)]) -> Result<()> {
-    let mut log = core.log()?;
-    let version = core.version();
-    let mut changes = Vec::with_capacity(rows.len());
-    for (before, change) in rows {
-        if version.get(&Key::new(&change.name[..]), &core.blocks)?.as_ref() == Some(before) {
-            changes.push(change.clone());
-        }
-    }
-    if changes.is_empty() { Ok(()) } else { core.append(&mut log, changes) }
-}
-
-/// The same without the batches. It goes through all rows.
-fn relocate_by_tables(core: &Core, segment: &Segment) -> Result<()> {
-    for row in core.version().rows(Bound::Unbounded) {
-        if let (key, Slot::Apart(place)) = row?
+/// Appends those of the rows again that are current and have a value in the segment. Returns false
+/// if a hole hides one of them.
+fn relocate_rows(
+    core: &Core,
+    segment: &Segment,
+    reader: &mut Reader,
+    rows: Vec<(Key, Slot)>,
+) -> Result<bool> {
+    let mut is_complete = true;
+    let mut is_current = |version: &Version, key: &Key, slot: &Slot| {
+        let found = version.get(key);
+        is_complete &= found.is_ok();
+        found.is_ok_and(|found| found.as_ref() == Some(slot))
+    };
+    let (version, mut moved) = (core.version(), Vec::new());
+    let is_batch = rows.len() > 1;
+    for (key, slot) in rows {
+        if let Slot::Apart(place) = slot
             && place.segment == segment.number
+            && is_current(&version, &key, &slot)
         {
-            let value = Some(segment.value(place)?);
-            let change = Change { name: key.name().to_vec(), value };
-            append_unchanged(core, &[(Slot::Apart(place), change)])?;
+            // Single rows may come in key order, for which the reader's buffer is of no use.
+            let buffered = is_batch.then(|| value_in(reader, place)).flatten();
+            let value = buffered.map(Bytes::copy_from_slice);
+            let value = value.or_else(|| version.value(&key, slot.clone()).ok().flatten());
+            moved.extend(value.map(|value| (key, slot, value)));
         }
     }
-    Ok(())
+    for moved in moved.chunks(MOVED_AT_ONCE) {
+        let mut log = core.log()?;
+        let version = core.version();
+        let unchanged = moved.iter().filter(|(key, slot, _)| is_current(&version, key, slot));
+        let changes: Vec<Change> =
+            unchanged.map(|(key, _, value)| Change::put(key.name(), value.clone())).collect();
+        if !changes.is_empty() {
+            core.append(&mut log, changes)?;
+        }
+    }
+    Ok(is_complete)
 }
 
 /// Gives back all that can be: removed rows go from the tables, and then segments with more than a little waste.
@@ -349,7 +411,7 @@ fn relocate_by_tables(core: &Core, segment: &Segment) -> Result<()> {
 fn reclaim(core: &Core) -> Result<()> {
     remove_spare(core);
     write_all_out(core)?;
-    merge(core, core.version().tables.len())?;
+    merge_next(core, <[_]>::len)?;
     collect_all(core)?;
     if is_newest_waste(core)? {
         core.end_segment()?;

@@ -1,71 +1,88 @@
 //! Several ordered sources as one.
 
+use std::sync::Arc;
+
 use crate::{
-    Result,
+    Damage,
     key::{Key, Slot},
+    table::Table,
 };
 
-/// Rows in order, each name once.
-pub(crate) type Rows<'a> = Box<dyn Iterator<Item = Result<(Key, Slot)>> + Send + 'a>;
+/// Rows in order, each name once. An error is an unresolved hole, at its position in the order.
+pub(crate) type Rows = Box<dyn Iterator<Item = Result<(Key, Slot), (Arc<Table>, Damage)>> + Send>;
 
 /// What the sources hold together, in order. Of rows with one name the first source's counts, so the newest comes first.
-pub(crate) struct Merged<'a> {
-    sources: Vec<(Option<(Key, Slot)>, Rows<'a>)>,
-    failed: Option<crate::EngineError>,
+///
+/// A hole is yielded before the first row in its range. Rows of older sources that the hole may
+/// have replaced are omitted.
+pub(crate) struct Merged {
+    sources: Vec<(Option<(Key, Slot)>, Rows)>,
+    /// The holes that the sources have reached and the output has not passed, by first key.
+    holes: Vec<ReachedHole>,
 }
 
-impl<'a> Merged<'a> {
-    pub fn of(sources: impl IntoIterator<Item = Rows<'a>>) -> Merged<'a> {
-        let mut merged = Merged { sources: Vec::new(), failed: None };
-        for mut rows in sources {
-            let first = merged.step(&mut rows);
-            merged.sources.push((first, rows));
-        }
+struct ReachedHole {
+    source: usize,
+    table: Arc<Table>,
+    damage: Damage,
+    is_yielded: bool,
+}
+
+impl Merged {
+    pub fn of(sources: impl IntoIterator<Item = Rows>) -> Merged {
+        let sources = sources.into_iter().map(|rows| (None, rows)).collect();
+        let mut merged = Merged { sources, holes: Vec::new() };
+        (0..merged.sources.len()).for_each(|source| merged.advance(source));
         merged
     }
 
-    fn step(&mut self, rows: &mut Rows<'a>) -> Option<(Key, Slot)> {
-        match rows.next()? {
-            Ok(row) => Some(row),
-            Err(error) => {
-                self.failed.get_or_insert(error);
-                None
+    fn advance(&mut self, source: usize) {
+        let (head, rows) = &mut self.sources[source];
+        *head = loop {
+            match rows.next().transpose() {
+                Ok(row) => break row,
+                Err((table, damage)) => {
+                    let at = self.holes.partition_point(|hole| hole.damage.first <= damage.first);
+                    self.holes.insert(at, ReachedHole { source, table, damage, is_yielded: false });
+                }
             }
-        }
+        };
     }
 }
 
-impl Iterator for Merged<'_> {
-    type Item = Result<(Key, Slot)>;
+impl Iterator for Merged {
+    type Item = Result<(Key, Slot), Damage>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if let Some(error) = self.failed.take() {
-            self.sources.clear();
-            return Some(Err(error));
-        }
-        let mut least: Option<(usize, &Key)> = None;
-        for (index, (head, _)) in self.sources.iter().enumerate() {
-            if let Some((key, _)) = head
-                && least.is_none_or(|(_, least)| key < least)
+        loop {
+            let mut least: Option<(usize, &Key)> = None;
+            for (index, (head, _)) in self.sources.iter().enumerate() {
+                if let Some((key, _)) = head
+                    && least.is_none_or(|(_, least)| key < least)
+                {
+                    least = Some((index, key));
+                }
+            }
+            if let Some(hole) = self.holes.iter_mut().find(|hole| !hole.is_yielded)
+                && least.is_none_or(|(_, key)| *hole.damage.first <= *key.name())
             {
-                least = Some((index, key));
+                hole.is_yielded = true;
+                return Some(Err(hole.damage.clone()));
+            }
+            let newest = least?.0;
+            let (key, slot) = self.sources[newest].0.take().expect("it was the least");
+            self.holes.retain(|hole| !hole.is_yielded || hole.damage.covers(key.name()));
+            let is_hidden = (self.holes.iter())
+                .any(|hole| hole.is_yielded && hole.source < newest && hole.table.may_have(&key));
+            for index in newest..self.sources.len() {
+                let head = &self.sources[index].0;
+                if index == newest || head.as_ref().is_some_and(|(other, _)| *other == key) {
+                    self.advance(index);
+                }
+            }
+            if !is_hidden {
+                return Some(Ok((key, slot)));
             }
         }
-        let newest = least?.0;
-        let row = self.sources[newest].0.take().expect("it was the least");
-        for index in newest..self.sources.len() {
-            let (head, rows) = &mut self.sources[index];
-            if index == newest || head.as_ref().is_some_and(|(key, _)| *key == row.0) {
-                *head = match rows.next() {
-                    Some(Ok(next)) => Some(next),
-                    Some(Err(error)) => {
-                        self.failed.get_or_insert(error);
-                        None
-                    }
-                    None => None,
-                };
-            }
-        }
-        Some(Ok(row))
     }
 }

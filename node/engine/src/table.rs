@@ -1,67 +1,90 @@
 //! Sorted tables: names in order, each with its value or the place where that lies.
 //!
 //! ```text
-//!   blocks ... | index: where each block begins, filter, needs | offset of the index u64 | checksum of index and offset u64
+//!   table-N:  blocks ... | empty block | trailer
+//!   index-N:  trailer
 //!
-//!   block:   rows ... | offset of each row u16 | number of rows u16 | checksum u64
-//!   row:     length of the name u16 | name | 0: removed   1: length u8, value   2: segment u32, offset u32, length u32
+//!   block:    length u32 | rows ... | offset of each row u16 | number of rows u16 | checksum u64
+//!   trailer:  block index, filter, needs | their length u64 | checksum u64
 //! ```
+//!
+//! Rows are encoded by [`crate::key::encode_row`]. The trailer has a copy in a file of its own, so
+//! the key ranges and the filter survive even the loss of the table. If both copies are corrupt,
+//! the index is rebuilt from the blocks. A block holds only keys with the same first byte, so
+//! a caller can keep redundant rows in separate blocks.
 //!
 //! In memory are the first name of each block of about 4 KiB, and the filter. A read takes one block. *Needs* says how many bytes of each
 //! log segment the table refers to: when nobody needs a segment any more, it can go.
 
-use std::{cell::RefCell, collections::BTreeMap, ops::Bound, sync::Arc};
+mod index;
+mod writer;
+
+use std::{
+    cell::RefCell,
+    collections::BTreeMap,
+    ops::{Bound, Range},
+    sync::Arc,
+};
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use xxhash_rust::xxh3::xxh3_64;
+
+use index::{Index, IndexEntry};
+pub(crate) use writer::write_table;
 
 use crate::{
-    EngineError, File, Folder, Result,
-    block_cache::BlockCache,
-    cannot,
-    filter::{Filter, FilterWriter},
-    key::{Key, Place, Slot},
-    log::in_log,
+    Damage, File, Folder, Mutation,
+    damage::{Shared, correct_bit, id_of},
+    files::{missing, open_or_missing, read_checked},
+    filter::Filter,
+    key::{Key, Slot, decode_row, split_name},
+    log::Position,
 };
 
 /// A table whose rows can be read.
 pub(crate) struct Table {
     pub number: u32,
     file: Arc<dyn File>,
+    shared: Arc<Shared>,
     blocks: Vec<Block>,
     filter: Option<Filter>,
+    holes: RwLock<Vec<Hole>>,
     pub rows: u64,
     /// Bytes that its rows with long values take in each log segment.
     pub needs: BTreeMap<u32, u64>,
     /// Bytes on the disk.
     pub bytes: u64,
+    /// The WAL position after the table's newest row. It orders tables if the manifest is lost.
+    pub end: Position,
+}
+
+/// A run of blocks that cannot be read.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Hole {
+    /// The extent of the blocks in the file.
+    bytes: Range<u64>,
+    pub damage: Damage,
 }
 
 /// Where a block lies.
 struct Block {
     first: Key,
+    last: Option<Box<Key>>,
     offset: u64,
     length: u32,
     rows_before: u64,
 }
 
-/// What is written behind the blocks.
-#[derive(Serialize, Deserialize)]
-struct Index {
-    /// The first name, length and number of rows of each block.
-    blocks: Vec<(Bytes, u32, u16)>,
-    filter: Bytes,
-    needs: BTreeMap<u32, u64>,
-}
-
 /// A block is full with so many bytes of rows.
 pub(crate) const BLOCK_BYTES: usize = 4 << 10;
+const LENGTH_BYTES: usize = 4;
 const CHECKSUM_BYTES: usize = 8;
-const FOOTER_BYTES: u64 = 16;
+const EMPTY_BLOCK_BYTES: usize = LENGTH_BYTES + 2 + CHECKSUM_BYTES;
 
-/// So much is written at a time.
-const PIECE_BYTES: usize = 256 << 10;
+/// The length of a last block that stands for an unknown remainder of the table.
+const UNKNOWN_LENGTH: u32 = u32::MAX;
 
 thread_local! {
     /// The block that was read last, to be written over by the next one.
@@ -73,56 +96,100 @@ impl Table {
         format!("table-{number:010}")
     }
 
-    /// Opens a table that was written whole.
-    pub fn open(folder: &dyn Folder, number: u32) -> Result<Table> {
-        let name = Table::name(number);
-        let failed = || cannot(format!("read {name}"));
-        let damaged = || EngineError::new(format!("{name} is damaged"));
-        let file = folder.open(&name).map_err(failed())?;
-        let end = file.bytes().map_err(failed())?;
-        let mut footer = [0; FOOTER_BYTES as usize];
-        let index_end = end.checked_sub(FOOTER_BYTES).ok_or_else(damaged)?;
-        file.read_at(&mut footer, index_end).map_err(failed())?;
-        let (offset, checksum) = footer.split_at(8);
-        let offset = u64::from_le_bytes(offset.try_into().expect("eight bytes"));
-        let length = index_end.checked_sub(offset).ok_or_else(damaged)?;
-        let mut index = vec![0; length as usize];
-        file.read_at(&mut index, offset).map_err(failed())?;
-        if index_checksum(number, offset, &index) != *checksum {
-            return Err(damaged());
-        }
-        let index = postcard::from_bytes(&index).map_err(|_| damaged())?;
-        Ok(Table::of(number, file, index))
+    pub fn index_name(number: u32) -> String {
+        format!("index-{number:010}")
     }
 
-    fn of(number: u32, file: Arc<dyn File>, index: Index) -> Table {
-        let (mut offset, mut rows) = (0, 0);
-        let place = |(first, length, count): (Bytes, u32, u16)| {
-            let block = Block { first: Key::new(&first[..]), offset, length, rows_before: rows };
-            offset += u64::from(length);
-            rows += u64::from(count);
+    /// Opens a table with the holes that the manifest lists for it. Damage is not an error. An
+    /// unresolved hole whose blocks are readable again is dropped.
+    pub fn open(
+        folder: &dyn Folder,
+        shared: &Arc<Shared>,
+        number: u32,
+        holes: &[Hole],
+        resolved: &[u64],
+    ) -> crate::Result<Table> {
+        let file = open_or_missing(folder, &Table::name(number))?;
+        let index = match Index::read(&*file, number) {
+            Some(index) => index,
+            None => Index::read(&*open_or_missing(folder, &Table::index_name(number))?, number)
+                .unwrap_or_else(|| Index::rebuild(&*file, number)),
+        };
+        let table = Table::of(number, file, shared, index);
+        let mut bytes = Vec::new();
+        for hole in holes {
+            let mut blocks = (0..table.blocks.len()).filter(|block| table.lies_in(*block, hole));
+            if resolved.contains(&hole.damage.id)
+                || blocks.any(|block| table.read(block, &mut bytes).is_err())
+            {
+                table.holes.write().push(hole.clone());
+            }
+        }
+        // A truncated or missing file is reported at once.
+        drop(table.blocks.len().checked_sub(1).map(|last| table.load(last, &mut bytes)));
+        Ok(table)
+    }
+
+    /// Returns a table without a file, which stands for lost rows with unknown keys.
+    pub fn gap(shared: &Arc<Shared>, number: u32, cause: String) -> Table {
+        let table = Table::of(number, missing(), shared, Index::rebuild(&*missing(), number));
+        table.holes.write().push(table.new_hole(0, 0, cause));
+        table
+    }
+
+    fn of(number: u32, file: Arc<dyn File>, shared: &Arc<Shared>, index: Index) -> Table {
+        let (mut bytes, mut rows) = (0, 0);
+        let place = |entry: IndexEntry| {
+            let first = Key::new(&entry.first[..]);
+            let last = entry.last.map(|last| Box::new(Key::new(&last[..])));
+            let length = entry.length;
+            let block = Block { first, last, offset: bytes, length, rows_before: rows };
+            bytes += if length == UNKNOWN_LENGTH { 0 } else { u64::from(length) };
+            rows += u64::from(entry.rows);
             block
         };
         let blocks = index.blocks.into_iter().map(place).collect();
-        let filter = Filter::of(index.filter);
-        Table { number, file, blocks, filter, rows, needs: index.needs, bytes: offset }
+        let (filter, needs, end) = (Filter::of(index.filter), index.needs, index.end);
+        let (shared, holes) = (shared.clone(), RwLock::default());
+        Table { number, file, shared, blocks, filter, holes, rows, needs, bytes, end }
+    }
+
+    /// Returns false if the table certainly has no row with this key.
+    pub fn may_have(&self, key: &Key) -> bool {
+        self.filter.as_ref().is_none_or(|filter| filter.may_have(key.name()))
+    }
+
+    /// Returns true if some of the table's keys are lost together with its index.
+    pub fn has_unknown_keys(&self) -> bool {
+        self.blocks.last().is_some_and(|block| block.length == UNKNOWN_LENGTH)
+    }
+
+    /// Returns the holes found so far, resolved or not.
+    pub fn holes(&self) -> Vec<Hole> {
+        self.holes.read().clone()
     }
 
     /// What is known of a row here.
-    pub fn get(&self, key: &Key, cache: &BlockCache) -> Result<Option<Slot>> {
-        if self.filter.as_ref().is_some_and(|filter| !filter.may_have(key.name())) {
+    pub fn get(&self, key: &Key) -> Result<Option<Slot>, Damage> {
+        if !self.may_have(key) {
             return Ok(None);
         }
         let Some(block) = self.block_of(key) else { return Ok(None) };
+        if self.blocks[block].last.as_ref().is_some_and(|last| **last < *key) {
+            return Ok(None);
+        }
         let find = |bytes: &[u8]| {
             let rows = BlockRows::of(bytes);
             rows.search(key.name()).ok().map(|index| rows.row(index).1)
         };
-        if let Some(bytes) = cache.get((self.number, block)) {
+        let cache = &self.shared.blocks;
+        if let Some(bytes) = cache.get((self.number, block))
+            && self.hole_at(&self.holes.read(), block).is_none()
+        {
             return Ok(find(&bytes));
         }
         READ.with_borrow_mut(|bytes| {
-            self.read(block, bytes)?;
+            self.load(block, bytes)?;
             cache.offer((self.number, block), bytes);
             Ok(find(bytes))
         })
@@ -154,17 +221,141 @@ impl Table {
         self.blocks.partition_point(|block| block.first <= *key).checked_sub(1)
     }
 
-    fn read(&self, block: usize, bytes: &mut Vec<u8>) -> Result<()> {
+    /// Reads a block from the file, without its checksum. A corrupt block is rewritten from the
+    /// block cache if possible.
+    fn read(&self, block: usize, bytes: &mut Vec<u8>) -> Result<(), String> {
         let Block { offset, length, .. } = self.blocks[block];
-        bytes.resize(length as usize, 0);
-        let read = self.file.read_at(bytes, offset);
-        read.map_err(cannot(format!("read {}", Table::name(self.number))))?;
-        let rows = bytes.len() - CHECKSUM_BYTES;
-        if block_checksum(self.number, &bytes[..rows]) != bytes[rows..] {
-            return Err(EngineError::new(format!("{} is damaged", Table::name(self.number))));
+        if length == UNKNOWN_LENGTH {
+            return Err("the rest of the table and both copies of its index are lost".into());
         }
-        bytes.truncate(rows);
+        bytes.resize(length as usize, 0);
+        let is_valid = |bytes: &[u8]| is_intact(self.number, offset, bytes);
+        if let Err(fault) = read_checked(&*self.file, bytes, offset, is_valid) {
+            let cached = self.shared.blocks.get((self.number, block)).ok_or(fault)?;
+            *bytes = [&cached[..], &checksum(self.number, offset, &cached)].concat();
+            rewrite(&Table::name(self.number), Ok(self.file.clone()), bytes, offset);
+        }
+        bytes.truncate(length as usize - CHECKSUM_BYTES);
         Ok(())
+    }
+
+    /// Repairs a block that [`Table::read`] has just rejected, if only one bit is wrong. Returns
+    /// true on success.
+    fn correct(&self, block: usize, bytes: &mut Vec<u8>) -> bool {
+        let Block { offset, length, .. } = self.blocks[block];
+        let is_valid = |bytes: &[u8]| is_intact(self.number, offset, bytes);
+        let is_corrected = length != UNKNOWN_LENGTH
+            && self.shared.mutation != Some(Mutation::HideDamagedBlock)
+            && self.file.read_at(bytes, offset).is_ok()
+            && correct_bit(bytes, is_valid).is_some();
+        if is_corrected {
+            rewrite(&Table::name(self.number), Ok(self.file.clone()), bytes, offset);
+            bytes.truncate(length as usize - CHECKSUM_BYTES);
+        }
+        is_corrected
+    }
+
+    /// Reads a block, or returns the hole that contains it. A new hole includes the unreadable
+    /// blocks on both sides.
+    fn load(&self, block: usize, bytes: &mut Vec<u8>) -> Result<(), Damage> {
+        self.hole_at(&self.holes.read(), block).map_or(Ok(()), Err)?;
+        let Err(fault) = self.read(block, bytes) else { return Ok(()) };
+        if self.correct(block, bytes) {
+            return Ok(());
+        }
+        let mut holes = self.holes.write();
+        self.hole_at(&holes, block).map_or(Ok(()), Err)?;
+        let mut is_bad = |block: &usize| {
+            self.hole_at(&holes, *block).is_none() && self.read(*block, bytes).is_err()
+        };
+        let first = (0..block).rev().take_while(&mut is_bad).last().unwrap_or(block);
+        let last = (block + 1..self.blocks.len()).take_while(is_bad).last().unwrap_or(block);
+        let (name, offset) = (Table::name(self.number), self.blocks[first].offset);
+        let cause = format!("{} block(s) in {name} at offset {offset}: {fault}", last - first + 1);
+        let hole = self.new_hole(first, last, cause);
+        holes.push(hole.clone());
+        Err(hole.damage)
+    }
+
+    fn new_hole(&self, first: usize, last: usize, cause: String) -> Hole {
+        let bytes = self.blocks[first].offset..self.end_of(last);
+        let next = self.blocks.get(last + 1).map(|next| &next.first);
+        let damage = Damage {
+            id: id_of([self.number.into(), bytes.start, bytes.end]),
+            first: name_of(&self.blocks[first].first),
+            last: self.blocks[last].last.as_deref().or(next).map(name_of),
+            cause,
+        };
+        self.shared.announce(&damage);
+        Hole { bytes, damage }
+    }
+
+    fn end_of(&self, block: usize) -> u64 {
+        match self.blocks[block] {
+            Block { length: UNKNOWN_LENGTH, .. } => u64::MAX,
+            Block { offset, length, .. } => offset + u64::from(length),
+        }
+    }
+
+    fn lies_in(&self, block: usize, hole: &Hole) -> bool {
+        hole.bytes.start <= self.blocks[block].offset && self.end_of(block) <= hole.bytes.end
+    }
+
+    fn hole_at(&self, holes: &[Hole], block: usize) -> Option<Damage> {
+        holes.iter().find(|hole| self.lies_in(block, hole)).map(|hole| hole.damage.clone())
+    }
+
+    /// Checks one block in the file, and returns its size; `None` if there is no such block.
+    pub fn verify_block(&self, block: usize) -> Option<u64> {
+        let length = self.blocks.get(block)?.length;
+        drop(READ.with_borrow_mut(|bytes| self.load(block, bytes)));
+        Some(if length == UNKNOWN_LENGTH { 0 } else { length.into() })
+    }
+
+    /// Checks both copies of the trailer, and rewrites a corrupt one from memory. Returns the
+    /// number of bytes checked.
+    pub fn verify_index(&self, folder: &dyn Folder) -> u64 {
+        if self.has_unknown_keys() {
+            return 0;
+        }
+        let entry = |(index, block): (usize, &Block)| {
+            let rows_until = self.blocks.get(index + 1).map_or(self.rows, |next| next.rows_before);
+            let (first, last) = (name_of(&block.first), block.last.as_deref().map(name_of));
+            let rows = (rows_until - block.rows_before) as u16;
+            IndexEntry { first, last, length: block.length, rows }
+        };
+        let index = Index {
+            blocks: self.blocks.iter().enumerate().map(entry).collect(),
+            filter: self.filter.as_ref().map(Filter::bytes).unwrap_or_default(),
+            needs: self.needs.clone(),
+            end: self.end,
+        };
+        let trailer = index.encode(self.number);
+        let tail = [&empty_block(self.number, self.bytes)[..], &trailer].concat();
+        let holds = |file: &dyn File, bytes: &[u8], offset| {
+            read_checked(file, &mut vec![0; bytes.len()], offset, |found| found == bytes).is_ok()
+        };
+        if self.file.bytes().is_ok() && !holds(&*self.file, &tail, self.bytes) {
+            rewrite(&Table::name(self.number), Ok(self.file.clone()), &tail, self.bytes);
+        }
+        let name = Table::index_name(self.number);
+        if open_or_missing(folder, &name).is_ok_and(|copy| !holds(&*copy, &trailer, 0)) {
+            let copy = folder.create(&name).and_then(|copy| folder.sync().map(|()| copy));
+            rewrite(&name, copy, &trailer, 0);
+        }
+        2 * trailer.len() as u64
+    }
+}
+
+fn name_of(key: &Key) -> Bytes {
+    Bytes::copy_from_slice(key.name())
+}
+
+/// Repairs part of a file from a redundant copy. A failure loses nothing, so it is only logged.
+fn rewrite(name: &str, file: std::io::Result<Arc<dyn File>>, bytes: &[u8], offset: u64) {
+    match file.and_then(|file| file.write_at(bytes, offset).and_then(|()| file.sync())) {
+        Ok(()) => tracing::warn!("repaired corrupt data in {name} at offset {offset}"),
+        Err(error) => tracing::warn!("cannot repair {name} at offset {offset}: {error}"),
     }
 }
 
@@ -186,30 +377,23 @@ impl<'a> BlockRows<'a> {
         self.offsets.len() / 2
     }
 
-    /// The name of a row, and what is behind it.
-    fn split(&self, index: usize) -> (&'a [u8], &'a [u8]) {
-        let number = |bytes: &[u8], at| usize::from(u16::from_le_bytes([bytes[at], bytes[at + 1]]));
-        let row = &self.rows[number(self.offsets, 2 * index)..];
-        row[2..].split_at(number(row, 0))
+    /// Returns the bytes from the start of a row on.
+    fn encoded(&self, index: usize) -> &'a [u8] {
+        let offset = [self.offsets[2 * index], self.offsets[2 * index + 1]];
+        &self.rows[usize::from(u16::from_le_bytes(offset))..]
     }
 
     fn row(&self, index: usize) -> (&'a [u8], Slot) {
-        let (name, slot) = self.split(index);
-        let number = |at: usize| u32::from_le_bytes(slot[at..at + 4].try_into().expect("four"));
-        let slot = match slot[0] {
-            0 => Slot::Gone,
-            1 => Slot::Beside(slot[2..][..usize::from(slot[1])].into()),
-            _ => Slot::Apart(Place { segment: number(1), offset: number(5), length: number(9) }),
-        };
+        let (name, slot, _) = decode_row(self.encoded(index));
         (name, slot)
     }
 
     /// Where a name is, or where it would be.
-    fn search(&self, name: &[u8]) -> std::result::Result<usize, usize> {
+    fn search(&self, name: &[u8]) -> Result<usize, usize> {
         let (mut low, mut high) = (0, self.len());
         while low < high {
             let middle = usize::midpoint(low, high);
-            match self.split(middle).0.cmp(name) {
+            match split_name(self.encoded(middle)).0.cmp(name) {
                 std::cmp::Ordering::Less => low = middle + 1,
                 std::cmp::Ordering::Greater => high = middle,
                 std::cmp::Ordering::Equal => return Ok(middle),
@@ -219,7 +403,7 @@ impl<'a> BlockRows<'a> {
     }
 }
 
-/// The rows of a table in order.
+/// The rows of a table in order. An error is a hole; the iterator continues after it.
 pub(crate) struct TableRows {
     table: Arc<Table>,
     /// The next one to be read.
@@ -232,16 +416,19 @@ pub(crate) struct TableRows {
 }
 
 impl Iterator for TableRows {
-    type Item = Result<(Key, Slot)>;
+    type Item = Result<(Key, Slot), Damage>;
 
     fn next(&mut self) -> Option<Self::Item> {
         while self.left == 0 {
             if self.block == self.table.blocks.len() {
                 return None;
             }
-            if let Err(error) = self.table.read(self.block, &mut self.bytes) {
-                self.block = self.table.blocks.len();
-                return Some(Err(error));
+            if let Err(damage) = self.table.load(self.block, &mut self.bytes) {
+                let holes = self.table.holes.read();
+                let hole = holes.iter().find(|hole| hole.damage.id == damage.id).expect("recorded");
+                self.block = self.table.blocks.partition_point(|next| next.offset < hole.bytes.end);
+                self.behind = None;
+                return Some(Err(damage));
             }
             self.block += 1;
             let rows = BlockRows::of(&self.bytes);
@@ -261,119 +448,19 @@ impl Iterator for TableRows {
     }
 }
 
-/// Writes a table, row by row in order.
-pub(crate) struct TableWriter {
-    number: u32,
-    file: Arc<dyn File>,
-    /// What is not written yet, and where that begins.
-    bytes: Vec<u8>,
-    written: u64,
-    /// Where the block under way begins in `bytes`, its first name and the offsets of its rows.
-    block_at: usize,
-    first: Bytes,
-    offsets: Vec<u16>,
-    blocks: Vec<(Bytes, u32, u16)>,
-    filter: Option<FilterWriter>,
-    needs: BTreeMap<u32, u64>,
+/// Returns the checksum of a block or trailer. It depends on the location, so that a misdirected
+/// write is detected.
+fn checksum(table: u32, offset: u64, bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
+    (xxh3_64(bytes) ^ u64::from(table).rotate_right(24) ^ offset).to_le_bytes()
 }
 
-impl TableWriter {
-    /// A new table, with a filter for so many rows if any.
-    pub fn create(folder: &dyn Folder, number: u32, filtered: Option<u64>) -> Result<TableWriter> {
-        let name = Table::name(number);
-        Ok(TableWriter {
-            number,
-            file: folder.create(&name).map_err(cannot(format!("create {name}")))?,
-            bytes: Vec::new(),
-            written: 0,
-            block_at: 0,
-            first: Bytes::new(),
-            offsets: Vec::new(),
-            blocks: Vec::new(),
-            filter: filtered.map(FilterWriter::for_rows),
-            needs: BTreeMap::new(),
-        })
-    }
-
-    pub fn add(&mut self, key: &Key, slot: &Slot) -> Result<()> {
-        let name = key.name();
-        if self.offsets.is_empty() {
-            self.first = Bytes::copy_from_slice(name);
-        }
-        self.offsets.push((self.bytes.len() - self.block_at) as u16);
-        self.bytes.extend_from_slice(&(name.len() as u16).to_le_bytes());
-        self.bytes.extend_from_slice(name);
-        match slot {
-            Slot::Gone => self.bytes.push(0),
-            Slot::Beside(value) => {
-                self.bytes.extend_from_slice(&[1, value.len() as u8]);
-                self.bytes.extend_from_slice(value);
-            }
-            Slot::Apart(Place { segment, offset, length }) => {
-                self.bytes.push(2);
-                for number in [segment, offset, length] {
-                    self.bytes.extend_from_slice(&number.to_le_bytes());
-                }
-                *self.needs.entry(*segment).or_default() += in_log(name.len(), *length);
-            }
-        }
-        if let Some(filter) = &mut self.filter {
-            filter.add(name);
-        }
-        if self.bytes.len() - self.block_at >= BLOCK_BYTES {
-            self.end_block()?;
-        }
-        Ok(())
-    }
-
-    fn end_block(&mut self) -> Result<()> {
-        let rows = self.offsets.len() as u16;
-        for offset in self.offsets.drain(..).chain([rows]) {
-            self.bytes.extend_from_slice(&offset.to_le_bytes());
-        }
-        let checksum = block_checksum(self.number, &self.bytes[self.block_at..]);
-        self.bytes.extend_from_slice(&checksum);
-        let length = (self.bytes.len() - self.block_at) as u32;
-        self.blocks.push((std::mem::take(&mut self.first), length, rows));
-        self.block_at = self.bytes.len();
-        if self.bytes.len() >= PIECE_BYTES {
-            self.write_out()?;
-        }
-        Ok(())
-    }
-
-    fn write_out(&mut self) -> Result<()> {
-        let written = self.file.write_at(&self.bytes, self.written);
-        written.map_err(cannot(format!("write {}", Table::name(self.number))))?;
-        self.written += self.bytes.len() as u64;
-        self.bytes.clear();
-        self.block_at = 0;
-        Ok(())
-    }
-
-    /// The table, on stable storage but for its name.
-    pub fn finish(mut self) -> Result<Table> {
-        if !self.offsets.is_empty() {
-            self.end_block()?;
-        }
-        let filter = self.filter.take().map(FilterWriter::finish).unwrap_or_default();
-        let blocks = std::mem::take(&mut self.blocks);
-        let index = Index { blocks, filter, needs: std::mem::take(&mut self.needs) };
-        let offset = self.written + self.bytes.len() as u64;
-        let bytes = postcard::to_stdvec(&index).expect("plain data");
-        self.bytes.extend_from_slice(&bytes);
-        self.bytes.extend_from_slice(&offset.to_le_bytes());
-        self.bytes.extend_from_slice(&index_checksum(self.number, offset, &bytes));
-        self.write_out()?;
-        self.file.sync().map_err(cannot(format!("sync {}", Table::name(self.number))))?;
-        Ok(Table::of(self.number, self.file, index))
-    }
+fn is_intact(table: u32, offset: u64, bytes: &[u8]) -> bool {
+    let parts = bytes.split_last_chunk::<CHECKSUM_BYTES>();
+    parts.is_some_and(|(content, found)| checksum(table, offset, content) == *found)
 }
 
-fn block_checksum(table: u32, rows: &[u8]) -> [u8; CHECKSUM_BYTES] {
-    xxh3_64_with_seed(rows, u64::from(table)).to_le_bytes()
-}
-
-fn index_checksum(table: u32, offset: u64, index: &[u8]) -> [u8; CHECKSUM_BYTES] {
-    xxh3_64_with_seed(index, u64::from(table) ^ offset.rotate_left(32)).to_le_bytes()
+/// Returns the block that marks the end of the rows.
+fn empty_block(table: u32, offset: u64) -> Vec<u8> {
+    let content = [&(EMPTY_BLOCK_BYTES as u32).to_le_bytes()[..], &[0, 0]].concat();
+    [&content[..], &checksum(table, offset, &content)].concat()
 }

@@ -4,7 +4,8 @@
 //!   name of a row in the engine:   space, 1 byte | name
 //! ```
 //!
-//! The engine gives long values back unchecked. Records and rows of the node's own have checksums: see [`super::record`] and [`super::meta`].
+//! The engine verifies everything that it reads and reports corruption as [`Damage`]. Records and
+//! the node's own rows have end-to-end checksums as well: see [`super::record`] and [`super::meta`].
 
 use std::{
     ops::{Bound, Range},
@@ -17,7 +18,11 @@ use atoll_engine::{Change, Directory, Engine, EngineError, Folder, Settings};
 use atoll_ring::NodeId;
 use bytes::Bytes;
 
-use super::{Room, Rows, Snapshot, Space, Store, StoreError, Write};
+use super::{
+    Damage, Entries, Page, ReadError, Room, Rows, Snapshot, Space, Store, StoreError, Verified,
+    Write,
+};
+use crate::mutation::{self, Mutation};
 
 /// The store of a node.
 pub struct EngineStore {
@@ -44,7 +49,8 @@ impl EngineStore {
     /// Opens the store of a node, or creates it.
     ///
     /// # Errors
-    /// A file is damaged or missing. What is missing at the end of the log is no reason: see [`Store::lost`].
+    /// A write failed, or the files have another format. Corrupt and missing files are not errors:
+    /// see [`Store::damage`] and [`Store::lost`].
     pub fn open_for(node: NodeId, path: &Path) -> Result<Self, StoreError> {
         let memtable_bytes = of_node(node, MEMTABLE_BYTES);
         let folder = Directory::at(path).map_err(|error| StoreError(error.to_string()))?;
@@ -58,6 +64,12 @@ impl EngineStore {
     /// # Errors
     /// As [`EngineStore::open_for`].
     pub fn open_in(folder: Arc<dyn Folder>, settings: Settings) -> Result<Self, StoreError> {
+        let mut settings = settings;
+        if mutation::is_on(Mutation::StopReplayAtDamage) {
+            settings.mutation = Some(atoll_engine::Mutation::StopReplayAtDamage);
+        } else if mutation::is_on(Mutation::HideDamagedBlock) {
+            settings.mutation = Some(atoll_engine::Mutation::HideDamagedBlock);
+        }
         Ok(EngineStore { engine: Engine::open(folder, settings).map_err(failed)?, path: None })
     }
 
@@ -69,11 +81,26 @@ impl EngineStore {
     pub fn maintain(&self) -> Result<bool, StoreError> {
         self.engine.maintain().map_err(failed)
     }
+
+    fn entries(
+        &self,
+        space: Space,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+    ) -> impl Iterator<Item = Result<(Bytes, Bytes), ReadError>> + use<> {
+        let begin = name(space, prefix);
+        let after = after.map(|after| name(space, after));
+        let from = match &after {
+            Some(after) if *after >= begin => Bound::Excluded(&after[..]),
+            _ => Bound::Included(&begin[..]),
+        };
+        self.engine.rows(&begin, from).map(entry)
+    }
 }
 
 impl Store for EngineStore {
     fn get(&self, space: Space, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.engine.get(&name(space, row)).map_err(failed)
+        Ok(self.read(space, row)?)
     }
 
     fn scan(
@@ -83,14 +110,46 @@ impl Store for EngineStore {
         after: Option<&[u8]>,
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
-        let begin = name(space, prefix);
-        let after = after.map(|after| name(space, after));
-        let from = match &after {
-            Some(after) if *after >= begin => Bound::Excluded(&after[..]),
-            _ => Bound::Included(&begin[..]),
-        };
-        let rows = self.engine.rows(&begin, from).take(limit);
-        rows.map(|row| row.map(|(name, value)| (name.slice(1..), value)).map_err(failed)).collect()
+        self.entries(space, prefix, after).take(limit).map(|row| Ok(row?)).collect()
+    }
+
+    fn read(&self, space: Space, row: &[u8]) -> Result<Option<Bytes>, ReadError> {
+        self.engine.get(&name(space, row)).map_err(unreadable)
+    }
+
+    fn read_page(
+        &self,
+        space: Space,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<Page, StoreError> {
+        let (mut page, mut entries) = (Page::default(), self.entries(space, prefix, after));
+        while page.rows.len() < limit {
+            match entries.next() {
+                Some(Ok(row)) => page.rows.push(row),
+                Some(Err(ReadError::Damaged(damage))) => page.damage.push(damage),
+                Some(Err(ReadError::Failed(error))) => return Err(error),
+                None => break,
+            }
+        }
+        Ok(page)
+    }
+
+    fn damage(&self) -> Vec<Damage> {
+        self.engine.damage().into_iter().map(damage_of).collect()
+    }
+
+    fn damage_found(&self) -> u64 {
+        self.engine.damage_found()
+    }
+
+    fn resolve_damage(&self, ids: &[u64]) -> Result<(), StoreError> {
+        self.engine.resolve_damage(ids).map_err(failed)
+    }
+
+    fn verify(&self, budget_bytes: u64) -> Result<Verified, StoreError> {
+        self.engine.verify(budget_bytes).map_err(failed)
     }
 
     fn apply(&self, writes: &[Write]) -> Result<(), StoreError> {
@@ -137,17 +196,20 @@ struct Moment(Result<atoll_engine::Snapshot, StoreError>);
 
 impl Snapshot for Moment {
     fn rows_after(&self, space: Space, after: Option<&[u8]>) -> Rows<'_> {
+        Box::new(self.entries_after(space, after).map(|row| Ok(row?)))
+    }
+
+    fn entries_after(&self, space: Space, after: Option<&[u8]>) -> Entries<'_> {
         let snapshot = match &self.0 {
             Ok(snapshot) => snapshot,
-            Err(error) => return Box::new(std::iter::once(Err(error.clone()))),
+            Err(error) => return Box::new(std::iter::once(Err(error.clone().into()))),
         };
         let begin = name(space, after.unwrap_or_default());
         let from = match after {
             Some(_) => Bound::Excluded(&begin[..]),
             None => Bound::Included(&begin[..]),
         };
-        let rows = snapshot.rows(&[space as u8], from);
-        Box::new(rows.map(|row| row.map(|(name, value)| (name.slice(1..), value)).map_err(failed)))
+        Box::new(snapshot.rows(&[space as u8], from).map(entry))
     }
 }
 
@@ -184,6 +246,23 @@ fn blocks_under(folder: &Path) -> u64 {
             Err(_) => 0,
         })
         .sum()
+}
+
+/// Removes the space from the name of a row.
+fn entry(row: Result<(Bytes, Bytes), EngineError>) -> Result<(Bytes, Bytes), ReadError> {
+    row.map(|(name, value)| (name.slice(1..), value)).map_err(unreadable)
+}
+
+fn damage_of(damage: atoll_engine::Damage) -> Damage {
+    let atoll_engine::Damage { id, first, last, cause } = damage;
+    Damage { id, first, last, cause }
+}
+
+fn unreadable(error: EngineError) -> ReadError {
+    match error.damage() {
+        Some(damage) => ReadError::Damaged(damage_of(damage.clone())),
+        None => ReadError::Failed(failed(error)),
+    }
 }
 
 fn failed(error: EngineError) -> StoreError {

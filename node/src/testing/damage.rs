@@ -14,7 +14,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use atoll_engine::{Directory, newest_log};
+use atoll_engine::{Directory, NewestLog, newest_log};
 use atoll_ring::Partition;
 use atoll_wire::BucketId;
 use bytes::Bytes;
@@ -139,17 +139,21 @@ pub fn cut_journal(data: &Path, bytes: u64) -> Result<CutJournal, DamageError> {
     let failed = |error: atoll_engine::EngineError| StoreError(error.to_string());
     let folder =
         Directory::at(&store).map_err(|source| DamageError::Io { path: store.clone(), source })?;
-    let Some((name, journal)) = newest_log(&*folder).map_err(failed)? else {
+    let Some(NewestLog { name, keys_name, bytes: journal }) =
+        newest_log(&*folder).map_err(failed)?
+    else {
         return Err(DamageError::EmptyJournal { data: data.to_owned() });
     };
     let path = store.join(name);
     let bytes_before = journal.end - journal.start;
     let bytes_after = bytes_before.saturating_sub(bytes);
-    let cut = File::options().write(true).open(&path).and_then(|file| {
-        file.set_len(journal.start + bytes_after)?;
-        file.sync_all()
-    });
-    cut.map_err(|source| DamageError::Io { path: path.clone(), source })?;
+    // The engine would restore or report the lost batches from its copy of their keys.
+    for (path, length) in [(store.join(keys_name), 0), (path.clone(), journal.start + bytes_after)]
+    {
+        let file = File::options().write(true).open(&path);
+        let cut = file.and_then(|file| file.set_len(length).and_then(|()| file.sync_all()));
+        cut.map_err(|source| DamageError::Io { path, source })?;
+    }
     Ok(CutJournal { path, bytes_before, bytes_after })
 }
 

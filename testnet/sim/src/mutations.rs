@@ -69,6 +69,8 @@ pub fn word(mutation: Mutation) -> &'static str {
         Mutation::RemoveUnseen => "remove-unseen",
         Mutation::OwnSetContext => "own-set-context",
         Mutation::KeepOutline => "keep-outline",
+        Mutation::StopReplayAtDamage => "stop-replay-at-damage",
+        Mutation::HideDamagedBlock => "hide-damaged-block",
         Mutation::NoPrepare => "no-prepare",
         Mutation::IgnoreOwnPromise => "ignore-own-promise",
         Mutation::ReadUnfinished => "read-unfinished",
@@ -157,6 +159,7 @@ pub fn is_of_watches(mutation: Mutation) -> bool {
 /// Where this one is looked for.
 pub fn place(mutation: Mutation) -> Where {
     match mutation {
+        Mutation::StopReplayAtDamage | Mutation::HideDamagedBlock => Where::With(Kind::Corruption),
         Mutation::TrustOtherRole => Where::Model,
         Mutation::FenceOthersOnly
         | Mutation::VoteAfterOne

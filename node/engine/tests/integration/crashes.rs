@@ -11,8 +11,12 @@ use atoll_engine::{Change, Engine, MemoryFs, Settings, Snapshot};
 use bytes::Bytes;
 use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
 
-const SMALL: Settings =
-    Settings { memtable_bytes: 4 << 10, segment_bytes: 8 << 10, has_threads: false };
+const SMALL: Settings = Settings {
+    memtable_bytes: 4 << 10,
+    segment_bytes: 8 << 10,
+    has_threads: false,
+    mutation: None,
+};
 
 type Rows = BTreeMap<Vec<u8>, Bytes>;
 
@@ -105,6 +109,7 @@ impl History {
         self.disk = self.disk.after_crash(self.rng.random());
         self.engine = open(&self.disk);
         assert_eq!(self.engine.lost(), None, "nothing was synced that is missing");
+        assert_eq!(self.engine.damage(), [], "a torn write is not damage");
         let found = all(self.engine.rows(b"", Bound::Unbounded));
         let number = self.states.iter().rposition(|state| *state == found);
         let number =
@@ -176,40 +181,6 @@ fn a_disk_that_refuses_loses_nothing() {
         assert!(history.engine.apply(vec![Change::put("x", "y")]).is_err(), "seed {seed}");
         assert!(history.engine.sync().is_err(), "seed {seed}");
         history.crash();
-    }
-}
-
-/// A batch in the midst of the log is damaged. What came before it is there, and the loss is told at each opening until something was
-/// synced after one.
-#[test]
-fn a_damaged_log_is_told_until_something_is_written() {
-    let batches = 50;
-    for damaged in 0..batches - 1 {
-        let disk = MemoryFs::default();
-        let engine = open(&disk);
-        for number in 0..batches {
-            let value = vec![number as u8; 100];
-            engine.apply(vec![Change::put(format!("{number:02}"), value)]).expect("a good disk");
-            engine.sync().expect("a good disk");
-        }
-        drop(engine);
-        let (log, bytes) = disk.files("log-").remove(0);
-        let value = [damaged as u8; 100];
-        let at =
-            bytes.windows(value.len()).position(|window| window == value).expect("it is there");
-        disk.flip(&log, at, 3);
-        for _ in 0..3 {
-            let engine = open(&disk);
-            assert!(engine.lost().is_some_and(|lost| lost.contains("damaged")), "batch {damaged}");
-            assert_eq!(all(engine.rows(b"", Bound::Unbounded)).len(), damaged);
-        }
-        let engine = open(&disk);
-        engine.apply(vec![Change::put("after", "it")]).expect("a good disk");
-        engine.sync().expect("a good disk");
-        drop(engine);
-        let engine = open(&disk);
-        assert_eq!(engine.lost(), None, "batch {damaged}");
-        assert_eq!(all(engine.rows(b"", Bound::Unbounded)).len(), damaged + 1);
     }
 }
 

@@ -1,4 +1,5 @@
-//! Integration tests of the storage engine: crashes, I/O errors and concurrent readers.
+//! Integration tests of the storage engine: crashes, corruption, I/O errors and concurrent readers.
 
+mod corruption;
 mod crashes;
 mod threads;

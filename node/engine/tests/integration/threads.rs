@@ -17,7 +17,12 @@ const ROUNDS: u32 = 20_000;
 #[test]
 fn readers_never_see_an_older_value() {
     let folder = tempfile::tempdir().expect("a directory");
-    let settings = Settings { memtable_bytes: 8 << 10, segment_bytes: 32 << 10, has_threads: true };
+    let settings = Settings {
+        memtable_bytes: 8 << 10,
+        segment_bytes: 32 << 10,
+        has_threads: true,
+        mutation: None,
+    };
     let open =
         || Engine::open(Directory::at(folder.path()).expect("ours"), settings).expect("well");
     let engine = open();
@@ -44,7 +49,7 @@ fn readers_never_see_an_older_value() {
                 written[row] = number;
                 let mut value = number.to_be_bytes().to_vec();
                 value.resize([100, 4, 500][rng.random_range(0..3)], 0);
-                Change::put([row as u8], value)
+                Change::put([0, row as u8], value)
             });
             engine.apply(changes.collect()).expect("well");
         }
@@ -60,13 +65,13 @@ fn rounds(engine: &Engine) -> Vec<u32> {
     let mut rounds = vec![0; ROWS];
     for row in engine.rows(b"", Bound::Unbounded) {
         let (name, value) = row.expect("well");
-        rounds[usize::from(name[0])] = round(&value);
+        rounds[usize::from(name[1])] = round(&value);
     }
     rounds
 }
 
 fn rounds_one_by_one(engine: &Engine) -> Vec<u32> {
-    let read = |row| engine.get(&[row as u8]).expect("well").map_or(0, |value| round(&value));
+    let read = |row| engine.get(&[0, row as u8]).expect("well").map_or(0, |value| round(&value));
     (0..ROWS).map(read).collect()
 }
 
@@ -77,7 +82,12 @@ fn round(value: &[u8]) -> u32 {
 /// Whoever closed an engine that was giving space back waited for ever.
 #[test]
 fn an_engine_is_closed_whatever_it_does() {
-    let settings = Settings { memtable_bytes: 4 << 10, segment_bytes: 8 << 10, has_threads: true };
+    let settings = Settings {
+        memtable_bytes: 4 << 10,
+        segment_bytes: 8 << 10,
+        has_threads: true,
+        mutation: None,
+    };
     for round in 0..50 {
         let folder = tempfile::tempdir().expect("a directory");
         let engine =

@@ -11,8 +11,8 @@ use std::{
 use atoll_antientropy::{Actor, Context, Event, State};
 use atoll_engine::{Directory, Engine, Settings};
 use atoll_node::storage::{
-    Space, Store as _, Write, commit::Disk, engine::EngineStore, mark::DurableMark, record::Record,
-    rows,
+    ReadError, Space, Store as _, Write, commit::Disk, engine::EngineStore, mark::DurableMark,
+    record::Record, rows,
 };
 use atoll_ring::{Partition, Token};
 use atoll_wire::{Ack, BucketId};
@@ -31,7 +31,9 @@ pub struct Image {
 pub enum Led {
     /// All that was acknowledged is there.
     Whole,
-    /// The engine does not open it, or gives an error when it reads.
+    /// The store reports one row as damaged, and all others are intact.
+    OneRowDamaged,
+    /// The engine does not open it, or more than one read fails.
     EngineRefuses,
     /// Our commit number is not the one that was fsynced.
     LossNoticed,
@@ -45,6 +47,7 @@ impl fmt::Display for Led {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Led::Whole => "nothing is missing",
+            Led::OneRowDamaged => "one row is damaged",
             Led::EngineRefuses => "the engine refuses",
             Led::LossNoticed => "the commit number tells",
             Led::RecordNoticed => "a checksum tells",
@@ -105,6 +108,8 @@ impl Image {
             copy(live.path(), folder.path());
         } else {
             copy(live.path(), folder.path());
+            // The copy of the log's keys is not synced with the commits.
+            fs::write(folder.path().join("store/keys-0000000001"), b"").expect("ours");
         }
         Image { folder, expected }
     }
@@ -151,7 +156,14 @@ impl Image {
         }
         let mut led = Led::Whole;
         for (row, value) in &self.expected {
-            let Ok(found) = store.get(Space::Data, row) else { return Led::EngineRefuses };
+            let found = match store.read(Space::Data, row) {
+                Ok(found) => found,
+                Err(ReadError::Damaged(_)) if led == Led::Whole => {
+                    led = Led::OneRowDamaged;
+                    continue;
+                }
+                Err(_) => return Led::EngineRefuses,
+            };
             let Ok(digest) = store.get(Space::Digests, row) else { return Led::EngineRefuses };
             led = led.max(match found {
                 Some(found) if found == *value => Led::Whole,

@@ -7,9 +7,9 @@ use crate::engine::image::{Image, Led, table};
 /// A part of a frame, by name, and where it lies.
 type Field = (&'static str, Range<usize>);
 
-/// A store whose newest commits lie in the log alone, as small as its frames allow.
+/// A store whose newest commits lie in the log alone, each with a short and a long value.
 fn image() -> (Image, PathBuf, Vec<Vec<Field>>) {
-    let image = Image::of(120, 40, 4, false);
+    let image = Image::of(120, 40, 60, false);
     let mut logs = image.files("log-");
     assert_eq!(logs.len(), 1, "{logs:?}");
     let (log, _) = logs.remove(0);
@@ -20,17 +20,23 @@ fn image() -> (Image, PathBuf, Vec<Vec<Field>>) {
 
 /// The file is laid out beyond its last frame. Nothing is lost with those zeros.
 fn without_zero_fill(mut bytes: Vec<u8>, frames: &[Vec<Field>]) -> Vec<u8> {
-    let (_, checksum) = frames.last().and_then(|frame| frame.last()).expect("there are frames");
-    assert!(bytes.split_off(checksum.end).iter().all(|byte| *byte == 0));
+    let (_, values) = frames.last().and_then(|frame| frame.last()).expect("there are frames");
+    assert!(bytes.split_off(values.end).iter().all(|byte| *byte == 0));
     bytes
 }
 
-const BEGIN: [(&str, usize); 4] =
-    [("magic", 4), ("length", 4), ("number", 8), ("number of the last safe batch", 8)];
-const ROW: [(&str, usize); 3] =
-    [("row: tag", 1), ("row: length of the name", 2), ("row: length of the value", 4)];
+const HEADER: [(&str, usize); 8] = [
+    ("magic", 4),
+    ("offset", 4),
+    ("length of the directory", 4),
+    ("length of the values", 4),
+    ("number", 8),
+    ("number of the last synced batch", 8),
+    ("checksum of the directory", 8),
+    ("checksum of the header", 8),
+];
 
-/// The frames of a log, each as its fields: a header, rows, and a checksum over both.
+/// The frames of a log, each as its fields: a header, a directory of rows, and the long values.
 fn frames(bytes: &[u8]) -> Vec<Vec<Field>> {
     let number = |range: Range<usize>| {
         bytes[range].iter().rev().fold(0usize, |number, byte| number << 8 | usize::from(*byte))
@@ -38,19 +44,12 @@ fn frames(bytes: &[u8]) -> Vec<Vec<Field>> {
     let (mut frames, mut at) = (Vec::new(), 0);
     while bytes.get(at..at + 4) == Some(b"ATLB") {
         let mut frame = Vec::new();
-        for (name, length) in BEGIN {
+        for (name, length) in HEADER {
             push(&mut frame, &mut at, name, length);
         }
-        let end = at + number(frame[1].1.clone());
-        while at < end {
-            for (name, length) in ROW {
-                push(&mut frame, &mut at, name, length);
-            }
-            let (name, value) = (number(at - 6..at - 4), number(at - 4..at));
-            push(&mut frame, &mut at, "row: name", name);
-            push(&mut frame, &mut at, "row: value", value);
-        }
-        push(&mut frame, &mut at, "checksum", 8);
+        let (directory, values) = (number(frame[2].1.clone()), number(frame[3].1.clone()));
+        push(&mut frame, &mut at, "directory", directory);
+        push(&mut frame, &mut at, "values", values);
         at = at.next_multiple_of(8);
         frames.push(frame);
     }
@@ -64,11 +63,11 @@ fn push(frame: &mut Vec<Field>, at: &mut usize, name: &'static str, length: usiz
 
 /// One bit turned over in each field of an early frame, one in the middle and the last one.
 #[test]
-fn a_flipped_bit_in_the_journal_is_noticed() {
+fn flipped_bit_in_the_journal_costs_at_most_one_row() {
     let (image, journal, frames) = image();
     let bytes = without_zero_fill(image.bytes(&journal), &frames);
     let mut led: BTreeMap<(String, Led), usize> = BTreeMap::new();
-    let mut silent = Vec::new();
+    let mut worse = Vec::new();
     for number in [frames.len() / 4, frames.len() / 2, frames.len() - 1] {
         for (name, range) in frames[number].iter().filter(|(_, range)| !range.is_empty()) {
             for at in places(range) {
@@ -77,8 +76,8 @@ fn a_flipped_bit_in_the_journal_is_noticed() {
                     damaged[at] ^= 1 << bit;
                     let came = image.with(&journal, &damaged);
                     *led.entry(((*name).to_owned(), came)).or_default() += 1;
-                    if came == Led::Silent {
-                        silent.push(format!(
+                    if came > Led::OneRowDamaged {
+                        worse.push(format!(
                             "{name} of frame {number}, byte {}, bit {bit}",
                             at - range.start
                         ));
@@ -88,7 +87,7 @@ fn a_flipped_bit_in_the_journal_is_noticed() {
         }
     }
     table("one bit of the journal", &led);
-    assert!(silent.is_empty(), "{silent:#?}");
+    assert!(worse.is_empty(), "{worse:#?}");
 }
 
 /// Of a field the first and the last byte.
@@ -110,7 +109,8 @@ fn a_journal_that_is_cut_is_noticed() {
         *led.entry(("cut short".to_owned(), came)).or_default() += 1;
         assert!(matches!(came, Led::LossNoticed | Led::EngineRefuses), "cut at {cut}: {came}");
 
-        if cut % 8 != 0 {
+        // Zeros that change at most one bit lose nothing.
+        if cut % 8 != 0 || bytes[cut..].iter().map(|byte| byte.count_ones()).sum::<u32>() < 2 {
             continue;
         }
         let mut zeroed = bytes.clone();

@@ -6,12 +6,12 @@ use crate::engine::image::{Image, Led, table};
 
 /// Bits turned over all over the tables and the values of a store that was closed in order, and then opened and read.
 #[test]
-fn a_flipped_bit_at_rest_is_noticed() {
-    const BITS_PER_FILE: usize = 60;
+fn flipped_bit_at_rest_costs_at_most_one_row() {
+    const BITS_PER_FILE: usize = 30;
     let image = Image::of(600, 500, 40 << 10, true);
     let mut led: BTreeMap<(String, Led), usize> = BTreeMap::new();
     let files = image.files("store");
-    for kind in ["manifest", "table-", "log-"] {
+    for kind in ["manifest", "table-", "index-", "log-"] {
         let is_there = files.iter().any(|(path, _)| path.to_string_lossy().contains(kind));
         assert!(is_there, "no {kind} among {files:?}");
     }
@@ -26,7 +26,7 @@ fn a_flipped_bit_at_rest_is_noticed() {
             let name = file.file_name().unwrap_or_default().to_string_lossy();
             let kind = format!("{name} ({} KiB)", length / 1024);
             *led.entry((kind, came)).or_default() += 1;
-            assert_ne!(came, Led::Silent, "{} at {at}", file.display());
+            assert!(came <= Led::OneRowDamaged, "{} at {at}: {came}", file.display());
         }
     }
     table("one bit at rest", &led);

@@ -2,7 +2,7 @@
 
 use std::{ops::Bound, sync::Arc};
 
-use atoll_engine::{Change, Engine, MemoryFs, Settings, newest_log};
+use atoll_engine::{Change, Corruption, Engine, MemoryFs, Settings, newest_log};
 use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
 
 use crate::crashes::{all, open};
@@ -69,8 +69,9 @@ fn a_lost_end_takes_no_older_rows_along() {
         rest(&engine);
         engine.sync().expect("a good disk");
         let copy = disk.after_crash(rng.random());
-        let Some((log, unread)) = newest_log(&copy).expect("whole") else { continue };
-        copy.flip(&log, unread.start as usize + 30, 1);
+        let Some(log) = newest_log(&copy).expect("whole") else { continue };
+        copy.corrupt(&log.name, &Corruption::Truncate(log.bytes.start as usize));
+        copy.corrupt(&log.keys_name, &Corruption::Truncate(0));
         let found = all(open(&copy).rows(b"", Bound::Unbounded));
         let kept = found.keys().filter(|name| name.starts_with(b"keep")).count();
         assert!(kept + 30 > number / 5, "{kept} of {}", number / 5);
@@ -91,8 +92,12 @@ fn a_name_that_is_too_long_is_refused() {
 /// Merging needs room for the tables once more. On a full disk there was none, the engine failed, and did so again after each start.
 #[test]
 fn a_full_disk_gives_back_what_is_removed() {
-    let settings =
-        Settings { memtable_bytes: 32 << 10, segment_bytes: 32 << 10, has_threads: false };
+    let settings = Settings {
+        memtable_bytes: 32 << 10,
+        segment_bytes: 32 << 10,
+        has_threads: false,
+        mutation: None,
+    };
     let disk = MemoryFs::default();
     let engine = Engine::open(Arc::new(disk.clone()), settings).expect("new");
     let name = |row: usize| format!("{row:060}");
@@ -122,7 +127,12 @@ fn a_full_disk_gives_back_what_is_removed() {
 /// Behind the last batch there may be anything. Values that looked like batches were read as such, each to its end: opening took hours.
 #[test]
 fn what_looks_like_a_batch_is_not_read_again_and_again() {
-    let large = Settings { memtable_bytes: 1 << 20, segment_bytes: 64 << 20, has_threads: false };
+    let large = Settings {
+        memtable_bytes: 1 << 20,
+        segment_bytes: 64 << 20,
+        has_threads: false,
+        mutation: None,
+    };
     let disk = MemoryFs::default();
     let engine = Engine::open(Arc::new(disk.clone()), large).expect("new");
     engine.apply(vec![Change::put("a", "b")]).expect("a good disk");
@@ -147,8 +157,12 @@ fn what_looks_like_a_batch_is_not_read_again_and_again() {
 /// After everything was deleted a node kept up to 128 MB: the segment that was being written, and a spare one.
 #[test]
 fn an_emptied_store_keeps_next_to_nothing() {
-    let settings =
-        Settings { memtable_bytes: 32 << 10, segment_bytes: 1 << 20, has_threads: false };
+    let settings = Settings {
+        memtable_bytes: 32 << 10,
+        segment_bytes: 1 << 20,
+        has_threads: false,
+        mutation: None,
+    };
     let disk = MemoryFs::default();
     let engine = Engine::open(Arc::new(disk.clone()), settings).expect("new");
     for row in 0..2500 {
@@ -157,7 +171,8 @@ fn an_emptied_store_keeps_next_to_nothing() {
     engine.apply((0..2499).map(|row| Change::remove(row.to_string())).collect()).expect("good");
     engine.reclaim();
     rest(&engine);
-    assert!(disk.bytes() < 20_000, "{} bytes for one row", disk.bytes());
+    // Mostly the two copies of a filter that was sized for the removed rows.
+    assert!(disk.bytes() < 30_000, "{} bytes for one row", disk.bytes());
     let engine = open(&disk.after_crash(1));
     assert_eq!((engine.lost(), all(engine.rows(b"", Bound::Unbounded)).len()), (None, 1));
 }
@@ -185,10 +200,10 @@ fn small_batches_do_not_make_the_log_longer() {
 fn a_block_is_read_once() {
     let disk = MemoryFs::default();
     let engine = open(&disk);
-    engine.apply(vec![Change::put("a", "1"), Change::put("b", "2")]).expect("a good disk");
+    engine.apply(vec![Change::put("ka", "1"), Change::put("kb", "2")]).expect("a good disk");
     engine.reclaim();
     rest(&engine);
-    let read = [b"a", b"b"].map(|name| {
+    let read = [b"ka", b"kb"].map(|name| {
         let before = disk.read_bytes();
         assert!(engine.get(name).expect("a good disk").is_some());
         disk.read_bytes() > before

@@ -1,0 +1,150 @@
+//! Incremental verification of all files, to find corruption before a read or a restart does.
+//!
+//! A corrupt copy of the manifest or of a table's index is rewritten from memory. A corrupt WAL
+//! segment is retired: its rows are flushed, and garbage collection moves its intact values.
+
+use crate::{
+    File, Result, Verified,
+    engine::Core,
+    files::{Reader, open_or_missing},
+    key::Slot,
+    log::{Condition, KeyLog, Segment, Source, value_in},
+    version::Version,
+};
+
+/// The next thing to verify. A file that has been removed in the meantime is skipped.
+#[derive(Clone, Copy, Default)]
+pub(crate) enum Cursor {
+    #[default]
+    Manifest,
+    /// The block of the first table with at least this number.
+    Table(u32, usize),
+    /// The offset in one of the files of the first segment with at least this number.
+    Segment(u32, Source, u64),
+}
+
+/// Implements [`Engine::verify`](crate::Engine::verify).
+pub(crate) fn verify(core: &Core, cursor: &mut Cursor, budget_bytes: u64) -> Result<Verified> {
+    let mut bytes = 0;
+    while bytes < budget_bytes.max(1) {
+        core.is_well()?;
+        let version = core.version();
+        *cursor = match *cursor {
+            Cursor::Manifest => {
+                bytes += core.manifest.lock().verify(&*core.folder)?;
+                Cursor::Table(0, 0)
+            }
+            Cursor::Table(number, block) => {
+                let tables = version.tables.iter().filter(|table| table.number >= number);
+                match tables.min_by_key(|table| table.number) {
+                    None => Cursor::Segment(0, Source::Log, 0),
+                    Some(table) if table.number > number => Cursor::Table(table.number, 0),
+                    Some(table) => match table.verify_block(block) {
+                        Some(checked) => {
+                            bytes += checked;
+                            Cursor::Table(number, block + 1)
+                        }
+                        None => {
+                            bytes += table.verify_index(&*core.folder);
+                            Cursor::Table(number + 1, 0)
+                        }
+                    },
+                }
+            }
+            Cursor::Segment(number, source, from) => {
+                match version.segments.range(number..).next() {
+                    None => {
+                        *cursor = Cursor::Manifest;
+                        return Ok(Verified { bytes, is_complete: true });
+                    }
+                    Some((next, _)) if *next > number => Cursor::Segment(*next, Source::Log, 0),
+                    Some((_, segment)) => {
+                        let until = from.saturating_add(budget_bytes.max(1) - bytes);
+                        let (at, is_done) =
+                            verify_segment(core, &version, segment, source, from, until)?;
+                        bytes += at - from;
+                        match source {
+                            _ if !is_done => Cursor::Segment(number, source, at),
+                            Source::Log if number >= version.in_tables.segment => {
+                                Cursor::Segment(number, Source::Keys, 0)
+                            }
+                            _ => Cursor::Segment(number + 1, Source::Log, 0),
+                        }
+                    }
+                }
+            }
+        };
+    }
+    Ok(Verified { bytes, is_complete: false })
+}
+
+/// Verifies the records of one file that start between two offsets. Returns the offset reached, and
+/// true if there is nothing more to verify in the file.
+fn verify_segment(
+    core: &Core,
+    version: &Version,
+    segment: &Segment,
+    source: Source,
+    from: u64,
+    until: u64,
+) -> Result<(u64, bool)> {
+    let name = if source == Source::Log { Segment::name } else { KeyLog::name }(segment.number);
+    // The file is opened by name, so that the check notices if it has been removed.
+    let Ok(file) = open_or_missing(&*core.folder, &name) else { return Ok((from, true)) };
+    let end = match source {
+        Source::Log => core.end_of(segment),
+        Source::Keys => {
+            let keys = core.keys.lock();
+            if keys.number == segment.number { keys.written } else { file.bytes().unwrap_or(0) }
+        }
+    };
+    let (at, is_intact) = walk(version, segment, &*file, source, from, until.min(end));
+    let is_intact = is_intact && file.bytes().is_ok();
+    // The file may have been released, and even recycled, since the caller took its version.
+    let current = core.version();
+    let is_needed = segment.number >= current.in_tables.segment
+        || (source == Source::Log && current.segments.contains_key(&segment.number));
+    if !is_intact && is_needed {
+        tracing::warn!("{name} is corrupt or missing; moving its rows to other files");
+        if source == Source::Log {
+            segment.degrade(Condition::Damaged);
+        }
+        match segment.end() {
+            None => core.end_segment()?,
+            Some(_) => core.close_memtable(&*core.log()?),
+        }
+        core.duties.wake();
+    }
+    Ok((at, at >= end || at < until))
+}
+
+/// Checks records until an offset, and reports live rows whose values are corrupt. Stops at a
+/// corrupt header or directory; garbage collection then checks the remaining values. Returns the
+/// offset reached, and true if there was no fault.
+fn walk(
+    version: &Version,
+    segment: &Segment,
+    file: &dyn File,
+    source: Source,
+    mut at: u64,
+    until: u64,
+) -> (u64, bool) {
+    let (mut reader, mut is_intact) = (Reader::of(file), true);
+    while at < until {
+        let Some(header) = segment.header(&mut reader, source, at) else { return (at, false) };
+        let Some(rows) = header.rows(&mut reader, at, false) else { return (at, false) };
+        for (key, slot) in rows.into_iter().filter(|_| source == Source::Log) {
+            if let Slot::Apart(place) = slot
+                && (value_in(&mut reader, place).is_none() || reader.unreadable_until > at)
+                && segment.value(place).is_err()
+            {
+                is_intact = false;
+                if version.get(&key) == Ok(Some(Slot::Apart(place))) {
+                    drop(version.value(&key, Slot::Apart(place)));
+                }
+            }
+        }
+        at = header.next(source, at);
+    }
+    (at, is_intact)
+}
