@@ -169,6 +169,18 @@ pub enum Outcome {
 }
 
 impl Outcome {
+    /// Returns the revision of the key after the request, or 0 if the outcome does not name one.
+    #[must_use]
+    pub fn revision(&self) -> u64 {
+        match *self {
+            Outcome::Done { revision, .. }
+            | Outcome::NotMet { revision }
+            | Outcome::NoNumber { revision }
+            | Outcome::Kept { revision } => revision,
+            Outcome::Outdated { .. } => 0,
+        }
+    }
+
     /// Whether what was asked is done.
     #[must_use]
     pub fn is_done(&self) -> bool {

@@ -63,6 +63,15 @@ pub struct Committed {
     outcome: Outcome,
 }
 
+impl Committed {
+    /// Returns the revision of the anchor after the transaction. The other keys finish the
+    /// transaction at a later step than this.
+    #[must_use]
+    pub fn revision(&self) -> u64 {
+        self.outcome.revision()
+    }
+}
+
 /// A transaction that is over.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ended {
@@ -147,6 +156,23 @@ impl Record {
     #[must_use]
     pub fn committed(&self) -> &[Committed] {
         &self.transactions.committed
+    }
+
+    /// Returns true if this record is too old to contain its part of a transaction that the anchor
+    /// has committed: it has no intent, has not finished it, and cannot have forgotten it.
+    #[must_use]
+    pub fn lacks(&self, committed: &Committed) -> bool {
+        self.intent().is_none_or(|intent| intent.id != committed.id)
+            && !matches!(self.transactions.outcome(committed.id), Some(Some(_)))
+            && self.transactions.forgotten <= committed.revision()
+    }
+
+    /// Returns true if this anchor has committed the transaction and has recorded that all other
+    /// keys have finished it.
+    #[must_use]
+    pub fn has_completed(&self, id: u128) -> bool {
+        let is_done = |ended: &Ended| ended.outcome.is_some_and(|outcome| outcome.is_done());
+        self.transactions.ended.iter().any(|ended| ended.id == id && is_done(ended))
     }
 
     /// All keys of these transactions know what became of them.

@@ -273,10 +273,22 @@ impl Transaction {
 }
 
 /// A transaction was committed at a key of which this node is the home: the others are told, whoever has asked.
-pub(super) fn committed(strong: &Arc<Strong>, place: &Place, wish: &Wish, others: &[Bytes]) {
+///
+/// The other keys finish at a step above `revision`, the anchor's new revision. Backup verification
+/// relies on this to distinguish a key that has forgotten the transaction from one that lacks it.
+pub(super) fn committed(
+    strong: &Arc<Strong>,
+    place: &Place,
+    wish: &Wish,
+    revision: u64,
+    others: &[Bytes],
+) {
     let (place, others) = (place.clone(), others.to_vec());
-    let transaction =
-        Transaction { id: wish.id, since: wish.since, due: later(&strong.cluster, &place) };
+    let transaction = Transaction {
+        id: wish.id,
+        since: wish.since.max(revision),
+        due: later(&strong.cluster, &place),
+    };
     let home = strong.clone();
     strong.tasks.spawn_in(place.scope(), async move {
         // if not all can be told, they ask when they are needed, or are told when the anchor has no room for more
@@ -299,7 +311,8 @@ pub(super) async fn tell_others(
     let record = owner::vote(&strong.replica, &place.row)?.1.record().record()?;
     let tell = |committed: &atoll_paxos::Committed| {
         let (id, others) = (committed.id, committed.others.clone());
-        let transaction = Transaction { id, since: 0, due: Due { traced: Traced::No, ..due } };
+        let transaction =
+            Transaction { id, since: committed.revision(), due: Due { traced: Traced::No, ..due } };
         async move { transaction.tell(strong, &place.row, &others).await }
     };
     let told = join_all(record.committed().iter().map(tell)).await;
@@ -401,14 +414,15 @@ async fn end(
         let finish = Phase::Finish { commit };
         return transaction.step(strong, place.key.clone(), finish).await.map(drop);
     }
-    let commit = match transaction.step(strong, anchor, Phase::Cancel).await {
-        Ok(_) => true,
+    let (commit, revision) = match transaction.step(strong, anchor, Phase::Cancel).await {
+        Ok(stored) => (true, stored.receipt.agreed.map_or(0, |agreed| agreed.revision)),
         // what the anchor has forgotten is no longer wanted: had it been committed, this key had been told before
         Err(Failure {
             code: ErrorCode::TransactionAborted | ErrorCode::OutcomeForgotten, ..
-        }) => false,
+        }) => (false, 0),
         Err(failure) => return Err(failure),
     };
+    let transaction = Transaction { since: intent.since.max(revision), ..transaction };
     transaction.step(strong, place.key.clone(), Phase::Finish { commit }).await.map(drop)
 }
 

@@ -135,7 +135,7 @@ async fn here(
                     && let Phase::Commit { others } = &wish.phase
                     && !others.is_empty() =>
             {
-                transact::committed(strong, place, wish, others);
+                transact::committed(strong, place, wish, came.revision(), others);
                 return Ok(decided);
             }
             _ => return Ok(decided),
