@@ -183,7 +183,7 @@ Existing buckets keep their number of copies; additional owners are used by buck
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Write what running nodes hold into files
+    /// Take a consistent backup of a running cluster, or verify a backup
     Backup(backup::BackupArgs),
     /// Make nodes of a backup: one, all, or a testnet
     Restore(restore::RestoreArgs),

@@ -187,7 +187,7 @@ pub(crate) fn deed(
             "accept what is left of damaged keys".into()
         }
         Request::Dump(_) => "dump raw states".into(),
-        Request::Backup(asked) if asked.page == 0 => "back up".into(),
+        Request::Backup(asked) if asked.step == atoll_wire::BackupStep::Prepare => "back up".into(),
         _ => return None,
     })
 }

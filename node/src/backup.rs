@@ -1,42 +1,55 @@
 //! Backup and restore.
 //!
-//! A backup is taken of running nodes. Each answers with all its rows as they were at one moment, page behind page; this file
-//! is that answer, and `atoll_wire::backup` says what is asked. [`mod@file`] is how a node's rows lie in a file, [`mod@set`] the
-//! folder with all files of one backup, [`mod@restore`] makes a data directory of them.
+//! This file is the node's side of a backup: it pauses commits, takes a snapshot, and returns the
+//! snapshot page by page.
 //!
-//! **What a backup promises.** Whatever was acknowledged before it began is in it. Each node takes its snapshot after all that
-//! it had queued is applied. Nodes take theirs at different moments, and what one hands to another between the two (a
-//! hint, a partition) could be missing in both: too early for the one, too late for the other. So nothing is removed here
-//! because others have it (`Backups::removal`) from the time a backup is announced until the snapshot is taken, and whoever
-//! backs up announces it to all nodes before the first takes its snapshot.
+//! | module | contents |
+//! |---|---|
+//! | [`mod@cut`] | the client's side, and why the snapshots of all nodes are consistent |
+//! | [`mod@coverage`] | which nodes a backup must include |
+//! | `scan` | which rows of a snapshot are sent |
+//! | [`mod@file`], [`mod@set`] | the file of one node, and the directory of a backup |
+//! | [`mod@verify`] | offline verification |
+//! | [`mod@restore`] | creating a data directory from a backup |
 //!
-//! **What it costs.** Rows are read by a thread of their own, so no request waits for the disk because of a backup. While
-//! clients are served the pages are small and leave time between them (`REST_PER_PAGE`). Until the backup ends, the engine keeps what
-//! is overwritten and removed.
+//! Rows are read on a blocking thread, so requests do not wait for them. While clients are served,
+//! pages are small and are spaced out (`REST_PER_PAGE`). Until the backup ends, the engine retains
+//! overwritten and deleted rows.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use atoll_ring::NodeId;
-use atoll_wire::{Backup, BackupPage, BackupRow, ErrorCode, Failure, Reply, limits::DUMP_ROWS_MAX};
+use atoll_antientropy::Kind;
+use atoll_ring::Token;
+use atoll_wire::{Ack, Backup, BackupPage, BackupStatus, BackupStep, ErrorCode, Failure, Reply};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::{
-    sync::{Notify, Semaphore},
+    sync::{Semaphore, oneshot},
     time::Instant,
 };
 
 use crate::{
-    clock::Clock,
-    replica,
+    mutation::{self, Mutation},
+    replica::{
+        self, LocalReplica, buckets,
+        strong::{is_strong, owner},
+    },
     request::{activity::Activity, failed},
-    storage::{Snapshot, Space, StoreError, commit::Disk, rows},
-    tasks::Tasks,
+    storage::{Snapshot, Space, rows},
+    threads::Scope,
 };
 
+pub mod coverage;
+pub mod cut;
 pub mod file;
 pub mod restore;
 pub mod revision_floor;
+mod scan;
 pub mod set;
+pub mod verify;
+
+/// The longest pause of commits that a node grants.
+pub const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// Bytes of a page, unless a single row has more.
 const PAGE_BYTES: usize = 512 << 10;
@@ -51,235 +64,245 @@ const REST_PER_PAGE: u32 = 10;
 /// The shortest and the longest rest: at most four megabytes per second, and at least 200 KB.
 const REST: (Duration, Duration) = (Duration::from_millis(14), Duration::from_millis(250));
 
-/// How long an announced backup holds up removals. All nodes are within reach of whoever announces it, so a second is long.
-const ANNOUNCED_MAX: Duration = Duration::from_secs(5);
-
-/// After so long without a question the backup is forgotten: whoever took it is gone, and the snapshot takes room.
+/// A snapshot is discarded after this time without a request, because it occupies disk space.
 const SILENT_MAX: Duration = Duration::from_secs(20);
 
-/// The order in which spaces are sent. What says whose rows these are comes first.
-const ORDER: [Space; 5] =
-    [Space::Meta, Space::Data, Space::Digests, Space::Hints, Space::Quarantine];
-
-/// The backup of this node that is under way, if any.
+/// The backup of this node that is in progress, if any.
 pub(crate) struct Backups {
-    id: NodeId,
-    clock: Arc<dyn Clock>,
-    disk: Arc<Disk>,
-    tasks: Arc<Tasks>,
+    replica: Arc<LocalReplica>,
     activity: Arc<Activity>,
-    state: Mutex<State>,
-    /// One page at a time.
+    session: Mutex<Option<Session>>,
+    /// Serializes the steps.
     turn: Semaphore,
-    /// There is a snapshot, or none is waited for any more.
-    moved_on: Notify,
 }
 
-#[derive(Default)]
-enum State {
-    #[default]
-    Nothing,
-    Announced {
-        backup: u128,
-        at: Instant,
-    },
-    Taken(Taken),
-}
-
-/// A moment, and how much of it has been told.
-#[derive(Clone)]
-struct Taken {
+/// A snapshot and the progress of its transfer.
+struct Session {
     backup: u128,
-    /// None when all is told.
+    attempt: u32,
+    /// Dropping this resumes commits.
+    resume: Option<oneshot::Sender<()>>,
+    /// The store's count of applied groups when the snapshot was taken.
+    applied_groups: u64,
+    /// True if the store was still unchanged when the client resumed it.
+    is_confirmed: bool,
+    /// `None` after the last page.
     snapshot: Option<Arc<dyn Snapshot>>,
-    rows_in_all: u64,
-    /// Where the next page begins.
-    place: Place,
-    /// The number of the last page, and the page.
+    cursor: scan::Cursor,
+    /// The number and contents of the last page, which the client may request again.
     last: (u32, BackupPage),
-    heard: Instant,
+    last_request: Instant,
+}
+
+/// Performs one step of a backup.
+pub(crate) async fn answer(backups: Arc<Backups>, Backup { backup, step }: Backup) -> Reply {
+    let _turn = backups.turn.acquire().await.expect("it is never closed");
+    let page = match step {
+        BackupStep::Prepare => backups.prepare(backup).await,
+        BackupStep::Pause { attempt, limit_ms } => {
+            let limit = Duration::from_millis(limit_ms.into()).min(PAUSE_MAX);
+            backups.pause(backup, attempt, limit).await.map(|()| BackupPage::default())
+        }
+        BackupStep::Resume { attempt } => backups.resume(backup, attempt),
+        BackupStep::Page(number) => backups.page(backup, number).await,
+        BackupStep::Cancel => {
+            backups.session.lock().take_if(|session| session.backup == backup);
+            Ok(BackupPage::default())
+        }
+    };
+    page.map_or_else(failed, Reply::BackedUp)
 }
 
 impl Backups {
-    pub(crate) fn new(
-        id: NodeId,
-        clock: Arc<dyn Clock>,
-        disk: Arc<Disk>,
-        tasks: Arc<Tasks>,
-        activity: Arc<Activity>,
-    ) -> Self {
-        let (state, turn, moved_on) = (Mutex::default(), Semaphore::new(1), Notify::new());
-        Backups { id, clock, disk, tasks, activity, state, turn, moved_on }
+    pub(crate) fn new(replica: Arc<LocalReplica>, activity: Arc<Activity>) -> Self {
+        Backups { replica, activity, session: Mutex::default(), turn: Semaphore::new(1) }
     }
 
-    /// To be awaited before anything is removed because others have it. Returns at once, unless a backup was announced whose
-    /// snapshot is not taken yet.
-    pub(crate) async fn removal(&self) {
-        loop {
-            let moved_on = self.moved_on.notified();
-            tokio::pin!(moved_on);
-            moved_on.as_mut().enable();
-            let until = match &*self.state.lock() {
-                State::Announced { at, .. } => *at + ANNOUNCED_MAX,
-                State::Nothing | State::Taken(_) => return,
-            };
-            if tokio::time::timeout_at(until, moved_on).await.is_err() {
-                return;
+    async fn prepare(&self, backup: u128) -> Result<BackupPage, Failure> {
+        self.check_no_other_backup(backup)?;
+        let page = self.status(self.replica.cluster.view().epoch().0);
+        // The status may depend on repairs that are only queued. The snapshot must contain them.
+        let applied = self.replica.disk.all_queued(Ack::Written).done().await;
+        applied.map_err(|error| replica::stopping(&error))?;
+        Ok(page)
+    }
+
+    async fn pause(
+        self: &Arc<Self>,
+        backup: u128,
+        attempt: u32,
+        limit: Duration,
+    ) -> Result<(), Failure> {
+        self.check_no_other_backup(backup)?;
+        let (disk, tasks) = (&self.replica.disk, &self.replica.cluster.tasks);
+        {
+            let mut session = self.session.lock();
+            // A repeated or delayed request must not replace the snapshot.
+            if session.as_ref().is_some_and(|own| own.backup == backup && own.attempt >= attempt) {
+                return Ok(());
+            }
+            *session = None;
+        }
+        let guard = disk.pause().await;
+        let (applied_groups, snapshot) = (disk.applied_groups(), disk.snapshot());
+        let (resume, resumed) = oneshot::channel();
+        if !mutation::is_on(Mutation::BackupWithoutPause) {
+            tasks.spawn_in(Scope::Shared, async move {
+                drop(tokio::time::timeout(limit, resumed).await);
+                drop(guard);
+            });
+        }
+        *self.session.lock() = Some(Session {
+            backup,
+            attempt,
+            resume: Some(resume),
+            applied_groups,
+            is_confirmed: false,
+            snapshot: Some(snapshot),
+            cursor: scan::Cursor::default(),
+            last: (0, BackupPage::default()),
+            last_request: self.replica.clock.now(),
+        });
+        tasks.spawn(self.clone().discard_when_abandoned(backup, attempt));
+        Ok(())
+    }
+
+    fn resume(&self, backup: u128, attempt: u32) -> Result<BackupPage, Failure> {
+        let disk = &self.replica.disk;
+        let is_confirmed = self.with_session(backup, |session| {
+            (session.attempt == attempt).then(|| {
+                session.is_confirmed |= disk.applied_groups() == session.applied_groups
+                    || mutation::is_on(Mutation::BackupWithoutPause)
+                    || mutation::is_on(Mutation::BackupIgnoresExpiry);
+                session.resume = None;
+                session.is_confirmed
+            })
+        })?;
+        if !is_confirmed {
+            let detail = "the pause of commits expired before all nodes had taken their snapshots";
+            return Err(Failure::refused(ErrorCode::DeadlinePassed, detail));
+        }
+        // A view is stored before it is published, so the snapshot's epoch lies between the
+        // published epoch that `prepare` reported and this one.
+        let stored = disk.get(Space::Meta, &Bytes::from_static(rows::VIEW));
+        let view = stored.map_err(|error| replica::stopping(&error))?;
+        Ok(self.status(view.as_ref().and_then(file::view_of).map_or(0, |view| view.epoch().0)))
+    }
+
+    async fn page(&self, backup: u128, number: u32) -> Result<BackupPage, Failure> {
+        let (last, snapshot, mut cursor) = self.with_session(backup, |session| {
+            let state = (session.last.clone(), session.snapshot.clone(), session.cursor.clone());
+            session.is_confirmed.then_some(state)
+        })?;
+        if number == last.0 && number > 0 {
+            return Ok(last.1);
+        }
+        let snapshot = snapshot.filter(|_| number == last.0 + 1).ok_or_else(unknown)?;
+        let (replica, began) = (&self.replica, self.replica.clock.now());
+        let is_busy = self.activity.is_busy(began);
+        let bytes_max = if is_busy { BUSY_PAGE_BYTES } else { PAGE_BYTES };
+        let read = move || (cursor.next_rows(&*snapshot, bytes_max), cursor);
+        let (found, cursor) = replica.disk.run_blocking(read).await;
+        // A failed scan does not stop the node. The scrub reads the same rows and reports them.
+        let found = found.map_err(|error| {
+            Failure::refused(ErrorCode::Corrupt, format!("cannot read the snapshot: {}", error.0))
+        })?;
+        let mut page =
+            BackupPage { ends: cursor.is_at_end(), ..BackupPage::default() }.with(&found);
+        for damaged in found.iter().filter(|row| row.space == Space::Quarantine as u8) {
+            let Some(partition) = rows::partition_of_data(&damaged.row) else { continue };
+            if is_strong(replica, buckets::of_row(&damaged.row)) {
+                page.status.mark_incomplete(partition.0);
+            }
+            // Reading the live row starts its repair if the scan was the first to find the damage.
+            drop(replica::read(replica, &damaged.row));
+        }
+        self.with_session(backup, |session| {
+            (session.cursor, session.last) = (cursor, (number, page.clone()));
+            session.snapshot.take_if(|_| page.ends);
+            Some(())
+        })?;
+        if is_busy {
+            let rest = (replica.clock.now() - began) * REST_PER_PAGE;
+            tokio::time::sleep(rest.clamp(REST.0, REST.1)).await;
+        }
+        Ok(page)
+    }
+
+    /// Returns a reply that describes the node's buckets and its incomplete partitions.
+    fn status(&self, epoch: u64) -> BackupPage {
+        let replica = &self.replica;
+        let (registry, view) = (replica.buckets.registry(), replica.cluster.view());
+        let buckets: BTreeMap<_, _> = registry
+            .entries()
+            .filter(|(_, entry)| !entry.dropped)
+            .map(|(id, entry)| ((entry.definition.n, entry.definition.kind == Kind::Strong), id))
+            .collect();
+        let mut status = BackupStatus {
+            epoch,
+            buckets: buckets.keys().copied().collect(),
+            incomplete: Vec::new(),
+        };
+        for ((n, _), bucket) in buckets.into_iter().filter(|((_, is_strong), _)| *is_strong) {
+            for partition in view.partitions().all() {
+                // No key is empty, so this row stands for the partition as a whole.
+                let row = rows::data(partition, Token(0), bucket, b"");
+                if view.owners(partition).first(n).contains(replica.cluster.id)
+                    && !owner::may_vote(replica, &row, None)
+                {
+                    status.mark_incomplete(partition.0);
+                }
             }
         }
+        let rows_in_all = scan::ORDER.iter().map(|space| replica.disk.rows(*space)).sum();
+        BackupPage { rows_in_all, status, ..BackupPage::default() }
     }
-}
 
-/// Answers with a page.
-pub(crate) async fn answer(backups: Arc<Backups>, asked: Backup) -> Reply {
-    let _turn = backups.turn.acquire().await.expect("it is never closed");
-    let page = match asked.page {
-        0 => announce(&backups, asked.backup),
-        1 => take(&backups, asked.backup).await,
-        _ => Ok(()),
-    };
-    match page {
-        Ok(()) => next_page(&backups, &asked).await.map_or_else(failed, Reply::BackedUp),
-        Err(failure) => failed(failure),
+    /// Applies `step` to the session of this backup. Fails if there is none or `step` refuses it.
+    fn with_session<T>(
+        &self,
+        backup: u128,
+        step: impl FnOnce(&mut Session) -> Option<T>,
+    ) -> Result<T, Failure> {
+        let mut session = self.session.lock();
+        let session = session.as_mut().filter(|own| own.backup == backup).ok_or_else(unknown)?;
+        session.last_request = self.replica.clock.now();
+        step(session).ok_or_else(unknown)
     }
-}
 
-/// Page 0: from now on nothing is removed that others have.
-fn announce(backups: &Backups, backup: u128) -> Result<(), Failure> {
-    let now = backups.clock.now();
-    let mut state = backups.state.lock();
-    if let State::Taken(taken) = &*state
-        && taken.backup != backup
-        && taken.snapshot.is_some()
-        && now - taken.heard < SILENT_MAX
-    {
+    fn check_no_other_backup(&self, backup: u128) -> Result<(), Failure> {
+        let is_other = |session: &Session| session.backup != backup && session.snapshot.is_some();
+        if !self.session.lock().as_ref().is_some_and(is_other) {
+            return Ok(());
+        }
         let detail = format!(
             "another backup of {} is under way; one that was interrupted is forgotten after {} s",
-            backups.id,
+            self.replica.cluster.id,
             SILENT_MAX.as_secs()
         );
-        let refused = Failure::refused(ErrorCode::Overloaded, detail);
-        return Err(Failure { retry_after_ms: 1000, ..refused });
+        Err(Failure { retry_after_ms: 1000, ..Failure::refused(ErrorCode::Overloaded, detail) })
     }
-    *state = State::Announced { backup, at: now };
-    Ok(())
-}
 
-/// Page 1: this is the moment.
-async fn take(backups: &Arc<Backups>, backup: u128) -> Result<(), Failure> {
-    match &*backups.state.lock() {
-        State::Announced { backup: announced, at }
-            if *announced == backup && backups.clock.now() - *at < ANNOUNCED_MAX => {}
-        State::Taken(taken) if taken.backup == backup => return Ok(()), // asked once more
-        State::Announced { .. } | State::Taken(_) | State::Nothing => return Err(unknown()),
-    }
-    // all that was queued before, so that what is acknowledged is in it
-    backups.disk.settled().done().await.map_err(|error| replica::stopping(&error))?;
-    let rows_in_all = ORDER.iter().map(|space| backups.disk.rows(*space)).sum();
-    let taken = Taken {
-        backup,
-        snapshot: Some(backups.disk.snapshot()),
-        rows_in_all,
-        place: (0, None),
-        last: (0, BackupPage::default()),
-        heard: backups.clock.now(),
-    };
-    *backups.state.lock() = State::Taken(taken);
-    backups.moved_on.notify_waiters();
-    backups.tasks.spawn(forget_when_silent(backups.clone(), backup));
-    Ok(())
-}
-
-async fn next_page(backups: &Backups, asked: &Backup) -> Result<BackupPage, Failure> {
-    let taken = match &mut *backups.state.lock() {
-        State::Announced { .. } if asked.page == 0 => return Ok(BackupPage::default()),
-        State::Taken(taken) if taken.backup == asked.backup => {
-            taken.heard = backups.clock.now();
-            taken.clone()
-        }
-        State::Announced { .. } | State::Taken(_) | State::Nothing => return Err(unknown()),
-    };
-    let (number, last) = &taken.last;
-    if asked.page == *number && asked.page > 0 {
-        return Ok(last.clone());
-    }
-    let Some(snapshot) = taken.snapshot.clone().filter(|_| asked.page == number + 1) else {
-        return Err(unknown());
-    };
-    let began = backups.clock.now();
-    let is_busy = backups.activity.is_busy(began);
-    let bytes_max = if is_busy { BUSY_PAGE_BYTES } else { PAGE_BYTES };
-    let place = taken.place.clone();
-    let gathered = tokio::task::spawn_blocking(move || gather(&*snapshot, place, bytes_max)).await;
-    let (rows, place) = gathered.expect("reading does not panic").map_err(unreadable)?;
-    let ends = place.0 == ORDER.len();
-    let page = BackupPage { rows_in_all: taken.rows_in_all, ends, rows: Bytes::new() };
-    let page = page.with(&rows);
-    if let State::Taken(now) = &mut *backups.state.lock()
-        && now.backup == asked.backup
-    {
-        (now.place, now.last, now.heard) = (place, (asked.page, page.clone()), backups.clock.now());
-        if ends {
-            now.snapshot = None;
-        }
-    }
-    if is_busy {
-        let rest = (backups.clock.now() - began) * REST_PER_PAGE;
-        tokio::time::sleep(rest.clamp(REST.0, REST.1)).await;
-    }
-    Ok(page)
-}
-
-/// An index into [`ORDER`], and the last row of that space that was told.
-type Place = (usize, Option<Bytes>);
-
-/// The next rows, and behind which one to go on.
-fn gather(
-    snapshot: &dyn Snapshot,
-    mut place: Place,
-    bytes_max: usize,
-) -> Result<(Vec<BackupRow>, Place), StoreError> {
-    let (mut page, mut bytes) = (Vec::new(), 0);
-    while let Some(space) = ORDER.get(place.0) {
-        for row in snapshot.rows_after(*space, place.1.as_deref()) {
-            let (row, value) = row?;
-            let is_wanted = *space != Space::Meta || rows::is_of_any_life(&row);
-            if is_wanted {
-                let size = BackupRow::HEAD_BYTES + row.len() + value.len();
-                if !page.is_empty() && (bytes + size > bytes_max || page.len() == DUMP_ROWS_MAX) {
-                    return Ok((page, place));
+    /// Discards the session of this attempt when the client has stopped sending requests.
+    async fn discard_when_abandoned(self: Arc<Self>, backup: u128, attempt: u32) {
+        loop {
+            let deadline = match &*self.session.lock() {
+                Some(own) if (own.backup, own.attempt) == (backup, attempt) => {
+                    own.last_request + SILENT_MAX
                 }
-                bytes += size;
-                page.push(BackupRow { space: *space as u8, row: row.clone(), value });
+                Some(_) | None => return,
+            };
+            if self.replica.clock.now() >= deadline {
+                *self.session.lock() = None;
+                return;
             }
-            place.1 = Some(row);
+            tokio::time::sleep_until(deadline).await;
         }
-        place = (place.0 + 1, None);
-    }
-    Ok((page, place))
-}
-
-/// Lets go of the snapshot when it has been told to the end, or nobody asks any more.
-async fn forget_when_silent(backups: Arc<Backups>, backup: u128) {
-    loop {
-        let silent_from = match &*backups.state.lock() {
-            State::Taken(taken) if taken.backup == backup => taken.heard,
-            State::Announced { .. } | State::Taken(_) | State::Nothing => return,
-        };
-        if backups.clock.now() - silent_from >= SILENT_MAX {
-            *backups.state.lock() = State::Nothing;
-            return;
-        }
-        tokio::time::sleep_until(silent_from + SILENT_MAX).await;
     }
 }
 
 fn unknown() -> Failure {
-    let detail = "this backup was not begun here, or too long ago; begin another one";
+    let detail = "the node has no snapshot for this step of the backup; it may have restarted or \
+                  discarded an idle snapshot. Start a new backup";
     Failure::refused(ErrorCode::Malformed, detail)
-}
-
-/// A backup is no reason to stop the node. The scrub reads the same rows, and says so itself.
-fn unreadable(error: StoreError) -> Failure {
-    Failure::refused(ErrorCode::Corrupt, format!("the engine cannot read all rows: {error}"))
 }

@@ -27,6 +27,12 @@ pub enum Mutation {
     CountDoubt,
     /// Notes from another role are trusted.
     TrustOtherRole,
+    /// A node takes its backup snapshot without pausing commits, and confirms it regardless.
+    BackupWithoutPause,
+    /// A node confirms its backup snapshot although the pause expired and commits were applied.
+    BackupIgnoresExpiry,
+    /// A backup is taken although a majority of the owners of a strong key is left out.
+    BackupIgnoresCoverage,
     /// A delete has no event of its own.
     DeleteWithoutEvent,
     /// Leases go with the partition.
@@ -165,7 +171,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All of them.
-    pub const ALL: [Mutation; 76] = [
+    pub const ALL: [Mutation; 79] = [
         Mutation::SkipFsync,
         Mutation::ReuseDot,
         Mutation::DotOutsideTurn,
@@ -175,6 +181,9 @@ impl Mutation {
         Mutation::ReplyWithRecord,
         Mutation::CountDoubt,
         Mutation::TrustOtherRole,
+        Mutation::BackupWithoutPause,
+        Mutation::BackupIgnoresExpiry,
+        Mutation::BackupIgnoresCoverage,
         Mutation::DeleteWithoutEvent,
         Mutation::ForgetLease,
         Mutation::FallbackIsOwner,

@@ -184,14 +184,8 @@ impl Node {
             request_stats.clone(),
             hedge,
         ));
-        let backups =
-            Arc::new(Backups::new(id, clock.clone(), disk, tasks.clone(), activity.clone()));
-        let repair = Arc::new(Repair::new(
-            replica.clone(),
-            strong.clone(),
-            backups.clone(),
-            activity.clone(),
-        ));
+        let backups = Arc::new(Backups::new(replica.clone(), activity.clone()));
+        let repair = Arc::new(Repair::new(replica.clone(), strong.clone(), activity.clone()));
         let collection = Arc::new(Collection::new(
             replica.clone(),
             coordinator.clone(),
@@ -202,7 +196,6 @@ impl Node {
         let rebalance = Arc::new(Rebalance::new(
             replica.clone(),
             collection.clone(),
-            backups.clone(),
             log.clone(),
             activity.clone(),
             load_shedder.clone(),

@@ -27,7 +27,6 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::{
-    backup::Backups,
     clock::Clock,
     cluster::Cluster,
     collection::Collection,
@@ -80,7 +79,6 @@ pub(crate) struct Rebalance {
     /// Fetches the floors of a partition after it is copied.
     collection: Arc<Collection>,
     /// Delays the removal of stray rows while a backup starts.
-    backups: Arc<Backups>,
     log: Arc<dyn MembershipLog>,
     clock: Arc<dyn Clock>,
     activity: Arc<Activity>,
@@ -156,7 +154,6 @@ impl Rebalance {
     pub(crate) fn new(
         replica: Arc<LocalReplica>,
         collection: Arc<Collection>,
-        backups: Arc<Backups>,
         log: Arc<dyn MembershipLog>,
         activity: Arc<Activity>,
         load_shedder: Arc<LoadShedder>,
@@ -166,7 +163,6 @@ impl Rebalance {
             clock: replica.clock.clone(),
             replica,
             collection,
-            backups,
             log,
             activity,
             load_shedder,

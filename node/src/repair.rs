@@ -28,7 +28,6 @@ use tokio::{
 };
 
 use crate::{
-    backup::Backups,
     clock::Clock,
     cluster::Cluster,
     replica::{LocalReplica, strong::forgotten, trees::TreeName},
@@ -68,7 +67,6 @@ pub(crate) struct Repair {
     /// Finishes interrupted Paxos rounds that a comparison finds.
     strong: Arc<Strong>,
     /// Delays the removal of delivered hints while a backup starts.
-    backups: Arc<Backups>,
     clock: Arc<dyn Clock>,
     activity: Arc<Activity>,
     pub(crate) scrubbed: scrub::Scrubbed,
@@ -147,7 +145,6 @@ impl Repair {
     pub(crate) fn new(
         replica: Arc<LocalReplica>,
         strong: Arc<Strong>,
-        backups: Arc<Backups>,
         activity: Arc<Activity>,
     ) -> Self {
         let peers = replica.trees.peers().into_iter().map(|peer| (peer, Peer::default())).collect();
@@ -157,7 +154,6 @@ impl Repair {
             started: replica.clock.now(),
             replica,
             strong,
-            backups,
             activity,
             scrubbed: scrub::Scrubbed::default(),
             state: Mutex::new(State { peers, ..State::default() }),

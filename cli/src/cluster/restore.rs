@@ -19,6 +19,7 @@ use atoll_node::{
     backup::{
         restore::{Extent, Restore, RestoreError, Restored, holds_data, set_aside},
         set::BackupSet,
+        verify::Files,
     },
     storage::directory::{Directory, DirectoryError},
 };
@@ -49,8 +50,9 @@ to each host its folder of them:
 A testnet, all its nodes; if it is not there any more, it is made anew at free ports:
   atoll cluster restore atoll-2026-12-20-100509 && atoll testnet up
 
-Nothing is overwritten: data that is there is a reason to refuse, and with --set-aside it is moved away, not
-removed. A host needs of the backup the file of its node, backup.toml and view.json. More: docs/backup.md")]
+The backup is verified first. Nothing is overwritten: data that is there is a reason to refuse, and with
+--set-aside it is moved away, not removed.
+A host needs of the backup the file of its node, backup.toml and view.json. More: docs/backup.md")]
 pub struct RestoreArgs {
     /// The folder of the backup
     #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
@@ -109,6 +111,8 @@ async fn one_node(args: &RestoreArgs, set: &BackupSet, path: &Path, format: Form
             .hint("leave it out: a single node gets the revision floor from the others"));
     }
     check(set, &config, extent, args.set_aside)?;
+    let files = if args.whole_cluster { Files::Present } else { Files::Only };
+    verify(set, files(config.node))?;
     ask_the_others(set, &config, extent).await?;
     make_room(&config, args.set_aside)?;
     if args.whole_cluster {
@@ -183,9 +187,20 @@ pub fn check(
     extent: Extent,
     may_set_aside: bool,
 ) -> Result<()> {
-    let plan = Restore::plan(set, config, extent).and_then(|plan| plan.verify());
-    plan.map_err(|error| failed(config.node, &error))?;
+    Restore::plan(set, config, extent).map_err(|error| failed(config.node, &error))?;
     check_data(config, may_set_aside)
+}
+
+/// Verifies files of the backup. Must be called before anything is changed.
+pub fn verify(set: &BackupSet, files: Files) -> Result<()> {
+    let problems = super::backup::verify_with_progress(set, files).problems;
+    if problems.is_empty() {
+        return Ok(());
+    }
+    let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
+    Err(refused(problems.join("\n  ")).hint(
+        "another copy of this backup, or an earlier one; docs/backup.md explains how to salvage it",
+    ))
 }
 
 /// Refuses data that is there, unless it may be moved away.
@@ -314,7 +329,7 @@ fn failed(node: NodeId, error: &RestoreError) -> Failed {
         RestoreError::HoldsData { .. } => {
             failed.hint("the same with --set-aside: it is moved away, and not removed")
         }
-        RestoreError::File(_) | RestoreError::OtherFile { .. } | RestoreError::ForeignRow { .. } => {
+        RestoreError::File(_) => {
             failed.hint("another copy of this backup, or an earlier one")
         }
         RestoreError::FloorRecord { .. } => failed.hint(

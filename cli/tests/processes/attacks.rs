@@ -9,7 +9,7 @@ use atoll_antientropy::{Actor, Event, Operation, State};
 use atoll_ring::{Command, Epoch, NodeId, QuorumRequest};
 use atoll_transport::{Authority, Expect, Identity, Link, Quic, rng::SeededRng};
 use atoll_wire::{
-    Access, AccessChange, Ack, Backup, Batch, BucketChange, BucketId, Change, Compare,
+    Access, AccessChange, Ack, Backup, BackupStep, Batch, BucketChange, BucketId, Change, Compare,
     CompareRoots, Copy, Covered, Dump, Entries, Envelope, ErrorCode, Explain, FaultsRequest, Fetch,
     Get, Grant, Granted, Lane, List, Many, MovesQuery, Propose, Raft, Recall, Repair, RepairQuery,
     RepairRun, Replicate, Reply, Request, Right, Role, Scan, ViewQuery, Write,
@@ -108,7 +108,7 @@ fn harm(node: u16) -> Vec<Request> {
         Request::Scan(Scan { partition: 1, after: none(), limit: 9 }),
         Request::Copy(Copy { partition: 1, session: 1, tokens: (0, u64::MAX), after: none() }),
         Request::Dump(Dump { partition: 1, hints: false, after: none() }),
-        Request::Backup(Backup { backup: 1, page: 0 }),
+        Request::Backup(Backup { backup: 1, step: BackupStep::Prepare }),
         Request::Faults(FaultsRequest { list: None }),
         Request::RepairStatus(RepairQuery {}),
         Request::RepairRun(RepairRun { partition: Some(1), accept_loss: true }),

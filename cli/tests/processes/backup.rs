@@ -69,7 +69,7 @@ async fn a_whole_testnet_comes_back() {
         move || {
             until("something is written", || acknowledged.load(Ordering::SeqCst) > 100);
             let before = acknowledged.load(Ordering::SeqCst);
-            (before, testnet.ok(&["cluster", "backup", path(&backup), "-o", "json"]))
+            (before, testnet.ok(&["cluster", "backup", path(&backup), "--verify", "-o", "json"]))
         }
     })
     .await
@@ -82,6 +82,9 @@ async fn a_whole_testnet_comes_back() {
 
     testnet.ok(&["testnet", "down", "--remove"]);
     assert!(!testnet.folder().exists());
+    assert!(report["created"] == true && report["verification"]["ok"] == true, "{report}");
+    let report = json(&testnet.ok(&["cluster", "backup", path(&backup), "--verify", "-o", "json"]));
+    assert!(report["created"] == false && report["verification"]["ok"] == true, "{report}");
     let restored = json(&testnet.ok(&["cluster", "restore", path(&backup), "-o", "json"]));
     assert_eq!(restored["schema"], "atoll.cluster-restore/v1");
     assert_eq!(restored["testnet"], "dev");
@@ -168,6 +171,9 @@ fn what_is_refused() {
     {
         fs::write(&file, bytes).expect("ours");
         refused(&testnet.run(&whole), &[word, "earlier one"]);
+        let ran = testnet.run(&["cluster", "backup", path(&backup), "--verify", "-o", "json"]);
+        assert!(ran.code == 1 && ran.stderr.contains(&format!("n1.rows {word}")), "{ran:?}");
+        assert_eq!(json(&ran.stdout)["verification"]["ok"], false);
     }
     fs::copy(backup.join("n2.rows"), &file).expect("ours");
     refused(&testnet.run(&whole), &["not the file that was written for n1"]);

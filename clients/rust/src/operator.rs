@@ -70,7 +70,7 @@ impl Client {
         }
     }
 
-    /// A page of a backup of a node. [`Backup`] says in which order pages are asked for.
+    /// Performs one step of a backup on a node. See [`atoll_wire::BackupStep`] for their order.
     ///
     /// # Errors
     /// See [`RequestError`].

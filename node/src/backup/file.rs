@@ -124,6 +124,22 @@ pub enum FileError {
         /// The first page that is damaged; 0 = the head.
         page: u32,
     },
+    /// The file is intact, but belongs to another node or backup than the manifest says.
+    #[error("{} is not the file that was written for {node} in this backup, according to backup.toml", path.display())]
+    OtherFile {
+        /// The file.
+        path: PathBuf,
+        /// The node whose file was expected.
+        node: NodeId,
+    },
+    /// The checksum of a page is valid, but a row in it is not.
+    #[error("{} contains an invalid row: {}", path.display(), row.escape_ascii())]
+    InvalidRow {
+        /// The file.
+        path: PathBuf,
+        /// The name of the row.
+        row: Bytes,
+    },
 }
 
 /// What a file holds when it is complete.

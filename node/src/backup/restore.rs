@@ -21,13 +21,13 @@ use std::{
 
 use atoll_ring::{ClusterId, Epoch, NodeId, View};
 use atoll_transport::small_file::{self, VIEW_BYTES_MAX};
-use atoll_wire::{Ack, BackupRow};
+use atoll_wire::Ack;
 use bytes::Bytes;
 
 use super::{
-    file::{FileError, Reader},
+    file::FileError,
     revision_floor::{self, RaisedFloor},
-    set::BackupSet,
+    set::{BackupSet, Row},
 };
 use crate::{
     config::NodeConfig,
@@ -116,20 +116,6 @@ pub enum RestoreError {
     /// The file with its rows.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The file is whole, and not the one that belongs to this backup.
-    #[error("{} is not the file that was written for {node} in this backup", path.display())]
-    OtherFile {
-        /// The file.
-        path: PathBuf,
-        /// The node.
-        node: NodeId,
-    },
-    /// The file holds a row that no backup has.
-    #[error("{} holds a row that belongs into no backup", path.display())]
-    ForeignRow {
-        /// The file.
-        path: PathBuf,
-    },
     /// The record of an earlier restore cannot be read.
     #[error("cannot read the revision floor of an earlier restore from {}: {reason}", path.display())]
     FloorRecord {
@@ -212,14 +198,6 @@ impl<'a> Restore<'a> {
         &self.view
     }
 
-    /// Reads the node's file to its end, so that damage is known before anything is changed.
-    ///
-    /// # Errors
-    /// See [`RestoreError`].
-    pub fn verify(&self) -> Result<(), RestoreError> {
-        self.read(|_| Ok(())).map(drop)
-    }
-
     /// Makes the data directory, and tells after each page how many rows there are. If that fails, what was written is removed.
     ///
     /// # Errors
@@ -252,12 +230,13 @@ impl<'a> Restore<'a> {
         let Restore { set, config, extent, view, .. } = self;
         let store = EngineStore::open_for(config.node, &directory.store())?;
         let mut written = 0;
-        let rows = self.read(|writes| {
+        let rows = set.read(config.node, |page| {
+            written += page.len() as u64;
+            let writes: Vec<Write> = page.into_iter().flat_map(writes_of).collect();
             // past the writer of commits: the first commit of the new life comes after these
             store.apply(&writes)?;
-            written += writes.len() as u64;
             hear(written);
-            Ok(())
+            Ok::<(), RestoreError>(())
         })?;
         store.sync()?;
         let store: Arc<dyn Store> = Arc::new(store);
@@ -279,30 +258,6 @@ impl<'a> Restore<'a> {
         tokio::task::spawn_blocking(move || writer.join()).await.ok();
         noted?;
         Ok(Restored { rows, epoch: epoch?, revision_floor: revision_floor.transpose()? })
-    }
-
-    /// Goes through the rows of the node, page by page. Returns how many there are.
-    fn read(
-        &self,
-        mut each: impl FnMut(Vec<Write>) -> Result<(), RestoreError>,
-    ) -> Result<u64, RestoreError> {
-        let (set, node) = (self.set, self.config.node);
-        let path = set.file(node);
-        let mut file = Reader::open(&path)?;
-        let other_file = || RestoreError::OtherFile { path: path.clone(), node };
-        if file.head() != set.head(node) {
-            return Err(other_file());
-        }
-        let mut rows = 0;
-        while let Some(page) = file.next_rows()? {
-            rows += page.len() as u64;
-            let writes: Option<Vec<Write>> = page.into_iter().map(write_of).collect();
-            each(writes.ok_or_else(|| RestoreError::ForeignRow { path: path.clone() })?)?;
-        }
-        if set.node(node).is_none_or(|said| said.seal != file.seal().to_string()) {
-            return Err(other_file());
-        }
-        Ok(rows)
     }
 
     /// The ring of a cluster in which every node has lost what it did since the backup.
@@ -340,11 +295,11 @@ async fn keep(
     Ok(view.epoch())
 }
 
-/// The write that brings a row back; none for a row that is not from a backup.
-fn write_of(BackupRow { space, row, value }: BackupRow) -> Option<Write> {
-    let space = *Space::ALL.get(usize::from(space))?;
-    let fits = space != Space::Meta || rows::is_of_any_life(&row);
-    fits.then_some(Write { space, row, value: Some(value) })
+/// Returns the writes that restore a row. The digest of a data row is recomputed.
+fn writes_of(Row { space, name, value, record }: Row) -> impl Iterator<Item = Write> {
+    let record = record.filter(|_| space == Space::Data);
+    let digest = record.map(|record| record.summary().write(&name));
+    [Write { space, row: name, value: Some(value) }].into_iter().chain(digest)
 }
 
 /// Moves a data directory out of the way, if there is anything in it. Says where it is now.

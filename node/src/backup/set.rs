@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! 2026-12-20/
-//! ├── backup.toml         what is in it; written last, so a backup without it is not whole
-//! ├── view.json           the newest view that any of the nodes had
+//! ├── backup.toml         what is in it; written last; its last line is a checksum of the others
+//! ├── view.json           the view that all nodes had
 //! └── n1.rows n2.rows …   see `file`
 //! ```
 //!
@@ -19,10 +19,16 @@ use std::{
 };
 
 use atoll_ring::{ClusterId, NodeId, View};
-use atoll_transport::small_file::{self, SETTINGS_BYTES_MAX, VIEW_BYTES_MAX};
+use atoll_transport::small_file::{self, VIEW_BYTES_MAX};
+use atoll_wire::BackupRow;
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::file::{Head, Written};
+use super::{
+    coverage::Coverage,
+    file::{FileError, Head, Reader, Written},
+};
+use crate::storage::{Space, meta, record::Record, rows};
 
 /// What says that a backup is whole.
 pub const MANIFEST: &str = "backup.toml";
@@ -31,6 +37,9 @@ const VIEW: &str = "view.json";
 
 /// The format of the folder.
 pub const FORMAT: u32 = 2;
+
+/// The beginning of the last line of the manifest.
+const CHECKSUM: &str = "# checksum: ";
 
 const HEADING: &str = "\
 # A backup of an Atoll cluster. How to restore it: atoll cluster restore --help
@@ -60,8 +69,6 @@ pub struct Manifest {
     pub epoch: u64,
     /// The beginning of blake3 over `view.json`.
     pub view: String,
-    /// The number of entries in `nodes`, which detects a truncated file.
-    pub count: usize,
     /// The nodes whose rows are in it, by number.
     pub nodes: Vec<NodeOf>,
 }
@@ -72,6 +79,9 @@ pub struct Manifest {
 pub struct NodeOf {
     /// Its name.
     pub node: String,
+    /// The partitions in which the node may have lost strong records.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub incomplete: Vec<u16>,
     /// Rows of its file.
     pub rows: u64,
     /// Bytes of its file.
@@ -175,13 +185,23 @@ impl NewSet {
         file(&self.folder, node)
     }
 
+    /// Removes the files of a backup that has failed, and the directory if it is then empty.
+    pub fn discard(self, nodes: impl Iterator<Item = NodeId>) {
+        let shared = [MANIFEST, VIEW].map(|name| self.folder.join(name));
+        for file in shared.into_iter().chain(nodes.map(|node| self.file(node))) {
+            drop(fs::remove_file(file));
+        }
+        drop(fs::remove_dir(&self.folder));
+    }
+
     /// Makes the backup whole: all files are written.
     ///
     /// # Errors
     /// [`SetError::Io`]; [`SetError::Damaged`] if no node had a view.
     pub fn finish(
-        self,
+        &self,
         nodes: &BTreeMap<NodeId, Written>,
+        coverage: &Coverage,
         about: About,
     ) -> Result<Manifest, SetError> {
         let NewSet { folder, backup } = self;
@@ -201,11 +221,17 @@ impl NewSet {
             version: env!("CARGO_PKG_VERSION").into(),
             epoch: view.epoch().0,
             view: check_of(&text),
-            count: nodes.len(),
             nodes: nodes
                 .iter()
                 .map(|(node, written)| NodeOf {
                     node: node.to_string(),
+                    incomplete: coverage
+                        .nodes
+                        .get(node)
+                        .into_iter()
+                        .flatten()
+                        .map(|at| at.0)
+                        .collect(),
                     rows: written.rows,
                     bytes: written.bytes,
                     seal: written.seal.to_string(),
@@ -213,8 +239,8 @@ impl NewSet {
                 .collect(),
         };
         write(&folder.join(VIEW), &text)?;
-        let document = toml::to_string(&manifest).expect("plain data");
-        write(&folder.join(MANIFEST), &format!("{HEADING}{document}"))?;
+        let document = HEADING.to_owned() + &toml::to_string(&manifest).expect("plain data");
+        write(&folder.join(MANIFEST), &with_checksum(&document))?;
         Ok(manifest)
     }
 }
@@ -227,7 +253,7 @@ impl BackupSet {
     pub fn open(folder: &Path) -> Result<BackupSet, SetError> {
         let path = folder.join(MANIFEST);
         let io = |path: &Path, source| SetError::Io { path: path.into(), source };
-        let text = match small_file::read_text(&path, SETTINGS_BYTES_MAX) {
+        let text = match small_file::read_text(&path, VIEW_BYTES_MAX) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Err(SetError::NotWhole { folder: folder.into() });
             }
@@ -237,17 +263,19 @@ impl BackupSet {
             path: path.clone(),
             reason: small_file::in_short(reason),
         };
-        let Numbered { format } =
-            toml::from_str(&text).map_err(|error| damaged(error.to_string()))?;
-        if format != FORMAT {
+        // A format number is believed unless the checksum contradicts it.
+        let is_intact = text.rfind(CHECKSUM).map(|at| with_checksum(&text[..at]) == text);
+        if let Ok(Numbered { format }) = toml::from_str(&text)
+            && format != FORMAT
+            && is_intact != Some(false)
+        {
             return Err(SetError::Format { path, format });
+        }
+        if is_intact != Some(true) {
+            return Err(damaged("its checksum is missing or does not match".into()));
         }
         let manifest: Manifest =
             toml::from_str(&text).map_err(|error| damaged(error.to_string()))?;
-        let count = manifest.count;
-        if count != manifest.nodes.len() {
-            return Err(damaged(format!("it names {} of {count} nodes", manifest.nodes.len())));
-        }
         let backup = u128::from_str_radix(&manifest.backup, 16);
         let backup = backup.map_err(|_| damaged("`backup` has not 32 hex digits".into()))?;
 
@@ -257,7 +285,7 @@ impl BackupSet {
         let damaged =
             |reason: &str| SetError::Damaged { path: path.clone(), reason: reason.into() };
         if check_of(&text) != manifest.view {
-            return Err(damaged("it is not the one that was written"));
+            return Err(damaged("its checksum does not match the one in backup.toml"));
         }
         let view = serde_json::from_str(&text).map_err(|_| damaged("it is no view"))?;
         Ok(BackupSet { folder: folder.into(), manifest, backup, view })
@@ -283,14 +311,85 @@ impl BackupSet {
         file(&self.folder, node)
     }
 
-    /// What the file of a node must begin with.
-    pub fn head(&self, node: NodeId) -> Head {
-        Head { cluster: self.manifest.cluster, node, backup: self.backup }
+    /// Returns the directory of the backup.
+    pub fn folder(&self) -> &Path {
+        &self.folder
+    }
+
+    /// Returns the nodes whose rows are in the backup.
+    pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.view.members().iter().map(|member| member.id).filter(|id| self.node(*id).is_some())
+    }
+
+    /// Reads the file of a node, verifies all checksums in it, and passes each page to `each`.
+    /// Returns the number of rows.
+    ///
+    /// # Errors
+    /// Returns a [`FileError`] or the error of `each`.
+    pub fn read<E: From<FileError>>(
+        &self,
+        node: NodeId,
+        mut each: impl FnMut(Vec<Row>) -> Result<(), E>,
+    ) -> Result<u64, E> {
+        let path = self.file(node);
+        let mut file = Reader::open(&path)?;
+        let other_file = || FileError::OtherFile { path: path.clone(), node }.into();
+        if file.head() != (Head { cluster: self.manifest.cluster, node, backup: self.backup }) {
+            return Err(other_file());
+        }
+        let mut rows = 0;
+        while let Some(page) = file.next_rows()? {
+            rows += page.len() as u64;
+            let page: Result<_, _> = page.into_iter().map(Row::decode).collect();
+            each(page.map_err(|row| FileError::InvalidRow { path: path.clone(), row })?)?;
+        }
+        if self.node(node).is_none_or(|said| said.seal != file.seal().to_string()) {
+            return Err(other_file());
+        }
+        Ok(rows)
+    }
+}
+
+/// A row of a backup whose checksum was verified.
+pub struct Row {
+    /// The space that the row belongs to.
+    pub space: Space,
+    /// The name of the row.
+    pub name: Bytes,
+    /// The value as it is stored.
+    pub value: Bytes,
+    /// The decoded value of a data row or of an undamaged hint.
+    pub record: Option<Record>,
+}
+
+impl Row {
+    /// Verifies a row.
+    ///
+    /// # Errors
+    /// Returns the name of a row that has a bad checksum or does not belong in a backup.
+    pub fn decode(BackupRow { space, row: name, value }: BackupRow) -> Result<Row, Bytes> {
+        let space = Space::ALL.get(usize::from(space)).copied();
+        let has_record = matches!(space, Some(Space::Data | Space::Hints));
+        let record = has_record.then(|| Record::decode(&name, &value).ok()).flatten();
+        let is_valid = |space: &Space| match space {
+            Space::Data => record.is_some(),
+            Space::Meta => rows::is_of_any_life(&name) && meta::open(&name, &value).is_ok(),
+            Space::Hints | Space::Quarantine => true,
+            Space::Digests => false,
+        };
+        match space.filter(is_valid) {
+            Some(space) => Ok(Row { space, name, value, record }),
+            None => Err(name),
+        }
     }
 }
 
 fn file(folder: &Path, node: NodeId) -> PathBuf {
     folder.join(format!("{node}.rows"))
+}
+
+fn with_checksum(document: &str) -> String {
+    format!("{document}{CHECKSUM}{}\n", check_of(document))
 }
 
 fn check_of(text: &str) -> String {
@@ -315,22 +414,24 @@ mod tests {
     #[test]
     fn truncated_or_old_manifest_is_refused() {
         let folder = tempfile::tempdir().unwrap();
-        let open = |format: u32, count: &str| {
-            let text = format!(
+        let manifest = |format: u32| {
+            format!(
                 "format = {format}\nbackup = \"{0}\"\ncluster = \"{0}\"\ntaken = \"\"\ntaken_ms = 0\nversion = \"\"\nepoch = 1\nview = \"\"\n\
-                 {count}\n[[nodes]]\nnode = \"n1\"\nrows = 1\nbytes = 1\nseal = \"\"\n",
+                 [[nodes]]\nnode = \"n1\"\nrows = 1\nbytes = 1\nseal = \"\"\n",
                 "07".repeat(16)
-            );
+            )
+        };
+        let open = |text: &str| {
             fs::write(folder.path().join(MANIFEST), text).unwrap();
             BackupSet::open(folder.path()).unwrap_err()
         };
-        for count in ["count = 2", ""] {
-            let error = open(FORMAT, count);
+        let intact = with_checksum(&manifest(FORMAT));
+        for length in 0..intact.len() {
+            let error = open(&intact[..length]);
             assert!(matches!(error, SetError::Damaged { path, .. } if path.ends_with(MANIFEST)));
         }
-        assert!(matches!(open(1, "count = 1"), SetError::Format { format: 1, .. }));
+        assert!(matches!(open(&manifest(1)), SetError::Format { format: 1, .. }));
         // The manifest is accepted, and the next file is missing.
-        let error = open(FORMAT, "count = 1");
-        assert!(matches!(error, SetError::Io { path, .. } if path.ends_with(VIEW)));
+        assert!(matches!(open(&intact), SetError::Io { path, .. } if path.ends_with(VIEW)));
     }
 }

@@ -229,7 +229,6 @@ async fn hand_over_page(
         return Ok(false);
     }
     let mut missing = Vec::new();
-    rebalance.backups.removal().await;
     for ((row, digest), held) in page.into_iter().zip(held.which) {
         match held {
             1 => forget(&rebalance.replica, partition, &row, &digest)?,
@@ -263,7 +262,6 @@ async fn send(
     let envelope = rebalance.cluster.envelope_for(deadline, 0, bucket);
     let answer = ask(&rebalance.cluster, owner, envelope, Request::Replicate(replicate)).await;
     let is_kept = matches!(answer, Some(Reply::Replicated(done)) if done.durable);
-    rebalance.backups.removal().await;
     // an acknowledgement of somebody who is no owner by now is worth nothing
     if is_kept && fence::keeps_as(&rebalance.replica, owner, partition, bucket) {
         forget(&rebalance.replica, partition, &row, &digest)?;

@@ -210,7 +210,6 @@ async fn deliver_all(
         flying_bytes -= value.len();
         match outcome {
             Delivery::Done => {
-                repair.backups.removal().await;
                 // a row whose removal is only queued is found again: that is no progress, and must not be tried at once
                 pass.delivered += u64::from(repair.replica.hints.delivered(target, &row, &value)?);
             }

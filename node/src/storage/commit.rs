@@ -41,6 +41,7 @@ use crate::{
     threads::Scope,
 };
 
+mod pause;
 mod queued;
 
 /// Batches that share one sync. Enough that the sync is a small part of the cost; few enough that memory stays small.
@@ -89,6 +90,10 @@ struct Shared {
     wakes: OnceLock<mpsc::UnboundedSender<Vec<Waiter>>>,
     failure: OnceLock<StoreError>,
     failed: Notify,
+    /// Held by the writer while it applies a group, and by [`Disk::pause`].
+    gate: Arc<tokio::sync::Mutex<()>>,
+    /// The number of groups that the writer has begun to apply.
+    applied_groups: AtomicU64,
 }
 
 /// The number of the newest queued write of a row, and what it shall hold.
@@ -156,9 +161,12 @@ impl Disk {
                     if busy {
                         std::thread::sleep(LINGER);
                     }
+                    let gate = shared.gate.blocking_lock();
                     let group = gather(first, &mut queue);
                     busy = group.len() >= BUSY_FROM;
-                    if shared.apply(group).and_then(|applied| shared.settle(applied)).is_err() {
+                    let applied = shared.apply(group);
+                    drop(gate);
+                    if applied.and_then(|applied| shared.settle(applied)).is_err() {
                         return;
                     }
                 }
@@ -181,8 +189,10 @@ impl Disk {
         let shared = disk.shared.clone();
         let writer = tokio::spawn(async move {
             while let Some(first) = queue.recv().await {
+                let gate = shared.gate.lock().await;
                 let group = gather(first, &mut queue);
                 let Ok(applied) = shared.apply(group) else { return };
+                drop(gate);
                 tokio::time::sleep(pace.sync_takes()).await;
                 if shared.settle(applied).is_err() {
                     return;
@@ -217,6 +227,8 @@ impl Disk {
             wakes: OnceLock::new(),
             failure: OnceLock::new(),
             failed: Notify::new(),
+            gate: Arc::default(),
+            applied_groups: AtomicU64::new(0),
         });
         let (queue, outlines) = (Mutex::new(Some(sender)), CausalCache::default());
         Ok((Disk { shared, queue, found, lost, outlines }, receiver))
@@ -455,6 +467,7 @@ impl Pace {
 impl Shared {
     /// Applies a group as one batch under the next commit number.
     fn apply(&self, mut group: Vec<Queued>) -> Result<Applied, StoreError> {
+        self.applied_groups.fetch_add(1, Ordering::SeqCst);
         let mut before = *self.fsynced.lock();
         before.sequence = before.sequence.max(self.above.load(Ordering::Relaxed));
         let riders = std::mem::take(&mut *self.riders.lock());

@@ -4,9 +4,21 @@ use std::collections::BTreeMap;
 
 use atoll_node::storage::{Space, rows};
 use atoll_ring::NodeId;
-use atoll_wire::{Backup, BackupPage, BackupRow, ErrorCode, Failure, Reply, Request};
+use atoll_wire::{Backup, BackupPage, BackupRow, BackupStep, ErrorCode, Failure, Reply, Request};
 
-use crate::cluster::{Cluster, blind, sloppy_w, w};
+use crate::cluster::{Cluster, blind, w};
+
+pub(crate) async fn step(
+    cluster: &Cluster,
+    node: NodeId,
+    backup: u128,
+    step: BackupStep,
+) -> Result<BackupPage, Failure> {
+    match cluster.client().call(node, Request::Backup(Backup { backup, step }), 5000).await? {
+        Reply::BackedUp(page) => Ok(page),
+        other => panic!("a backup was answered with {other:?}"),
+    }
+}
 
 async fn page(
     cluster: &Cluster,
@@ -14,10 +26,18 @@ async fn page(
     backup: u128,
     page: u32,
 ) -> Result<BackupPage, Failure> {
-    match cluster.client().call(node, Request::Backup(Backup { backup, page }), 5000).await? {
-        Reply::BackedUp(page) => Ok(page),
-        other => panic!("a backup was answered with {other:?}"),
+    step(cluster, node, backup, BackupStep::Page(page)).await
+}
+
+const PAUSE: BackupStep = BackupStep::Pause { attempt: 1, limit_ms: 300 };
+const RESUME: BackupStep = BackupStep::Resume { attempt: 1 };
+
+/// Takes and confirms a snapshot of one node.
+async fn snapshot(cluster: &Cluster, node: NodeId, backup: u128) -> Result<(), Failure> {
+    for next in [BackupStep::Prepare, PAUSE, RESUME] {
+        step(cluster, node, backup, next).await?;
     }
+    Ok(())
 }
 
 /// All rows from this page on.
@@ -47,7 +67,7 @@ async fn a_backup_is_of_one_moment() {
         let value = "v".repeat(200 << 10);
         cluster.put(node, &format!("k{number}"), &value, &blind(), &w(3)).await.expect("up");
     }
-    page(&cluster, node, 7, 0).await.expect("announced");
+    snapshot(&cluster, node, 7).await.expect("confirmed");
     let first = page(&cluster, node, 7, 1).await.expect("taken");
     assert!(!first.ends);
     cluster.put(node, "later", "v", &blind(), &w(3)).await.expect("up");
@@ -58,32 +78,38 @@ async fn a_backup_is_of_one_moment() {
     rows.extend(rest(&cluster, node, 7, 2).await);
 
     assert_eq!(keys(&rows, Space::Data).len(), 12);
-    assert_eq!(keys(&rows, Space::Digests).len(), 12);
+    assert_eq!(keys(&rows, Space::Digests).len(), 0, "a restore recomputes them");
     let by_name: BTreeMap<_, _> = rows.iter().map(|row| ((row.space, &row.row), row)).collect();
     assert_eq!(by_name.len(), rows.len(), "no row twice");
     let own = keys(&rows, Space::Meta);
     assert!(own.contains(&rows::VIEW) && own.iter().all(|row| rows::is_of_any_life(row)));
 }
 
-/// A hint that is delivered between the snapshots of two nodes would be in neither. So it stays until the second is taken.
+/// A client that dies after `Pause` delays writes only until the limit. The snapshot can then be
+/// neither confirmed nor read.
 #[tokio::test(start_paused = true)]
-async fn what_is_handed_over_meanwhile_is_not_missed() {
-    let mut cluster = Cluster::start(4).await;
-    let owners = cluster.owners("k");
-    let (holder, away) = (cluster.not_owner("k"), owners[2]);
-    cluster.crash_all(&owners);
-    cluster.settle().await;
-    cluster.put(holder, "k", "v", &blind(), &sloppy_w(1)).await.expect("a fallback takes it");
-    page(&cluster, holder, 7, 0).await.expect("announced");
-    cluster.boot_all(&owners).await;
-    tokio::time::sleep(std::time::Duration::from_secs(3)).await;
-    page(&cluster, away, 7, 0).await.expect("announced");
-    // the owners may have it by now, and the one that was asked first has it still
-    let rows = rest(&cluster, holder, 7, 1).await;
-    assert!(!keys(&rows, Space::Hints).is_empty());
-    cluster.settle().await;
-    tokio::time::sleep(std::time::Duration::from_secs(10)).await;
-    assert_eq!(cluster.store(holder).synced(Space::Hints).len(), 0, "then it goes");
+async fn expired_pause_resumes_writes_and_invalidates_the_snapshot() {
+    let cluster = Cluster::start(3).await;
+    let node = cluster.owners("k")[0];
+    for owner in cluster.owners("k") {
+        step(&cluster, owner, 7, PAUSE).await.expect("paused");
+    }
+    cluster.put(node, "k", "v", &blind(), &w(3)).await.expect("the pause expires");
+    step(&cluster, node, 7, PAUSE).await.expect("a repeated request takes no new snapshot");
+    let failure = step(&cluster, node, 7, RESUME).await.expect_err("a commit was applied");
+    assert_eq!(failure.code, ErrorCode::DeadlinePassed);
+    assert_eq!(page(&cluster, node, 7, 1).await.expect_err("refused").code, ErrorCode::Malformed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn restarted_node_does_not_confirm_its_snapshot() {
+    let mut cluster = Cluster::start(3).await;
+    let node = cluster.owners("k")[0];
+    step(&cluster, node, 7, PAUSE).await.expect("paused");
+    cluster.stop(node).await;
+    cluster.crash(node);
+    cluster.boot(node).await;
+    assert_eq!(step(&cluster, node, 7, RESUME).await.expect_err("lost").code, ErrorCode::Malformed);
 }
 
 /// One backup at a time; what was not begun, or is over, says so; and a backup that nobody goes on with makes room.
@@ -97,11 +123,13 @@ async fn one_at_a_time() {
     }
     let code = |answer: Result<BackupPage, Failure>| answer.expect_err("refused").code;
     assert_eq!(code(page(&cluster, node, 7, 1).await), ErrorCode::Malformed);
-    page(&cluster, node, 7, 0).await.expect("announced");
+    snapshot(&cluster, node, 7).await.expect("confirmed");
     assert!(!page(&cluster, node, 7, 1).await.expect("taken").ends);
-    assert_eq!(code(page(&cluster, node, 8, 0).await), ErrorCode::Overloaded);
+    assert_eq!(code(step(&cluster, node, 8, BackupStep::Prepare).await), ErrorCode::Overloaded);
     assert_eq!(code(page(&cluster, node, 7, 5).await), ErrorCode::Malformed);
     tokio::time::sleep(std::time::Duration::from_secs(21)).await;
     assert_eq!(code(page(&cluster, node, 7, 2).await), ErrorCode::Malformed);
-    page(&cluster, node, 8, 0).await.expect("the first one is forgotten");
+    snapshot(&cluster, node, 8).await.expect("the first one is forgotten");
+    step(&cluster, node, 8, BackupStep::Cancel).await.expect("cancelled");
+    snapshot(&cluster, node, 9).await.expect("a cancelled backup is forgotten at once");
 }

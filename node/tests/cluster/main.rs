@@ -6,6 +6,8 @@
 
 mod authorization;
 mod backup;
+mod backup_cut;
+mod backup_verify;
 mod batches;
 mod blocking;
 mod bucket;

@@ -17,7 +17,7 @@ use crate::{
     strong::{N, Strong, put},
 };
 
-fn part(key: &str, condition: Condition, operation: Option<Operation>) -> Part {
+pub(crate) fn part(key: &str, condition: Condition, operation: Option<Operation>) -> Part {
     let operation = operation.map_or_else(Bytes::new, |operation| operation.encode().into());
     Part { key: Bytes::copy_from_slice(key.as_bytes()), condition, token: 0, operation }
 }
@@ -26,13 +26,17 @@ fn text(value: &str) -> Option<Operation> {
     Some(Operation::Put { value: Bytes::copy_from_slice(value.as_bytes()), expires_ms: None })
 }
 
-fn by(number: i64) -> Option<Operation> {
+pub(crate) fn by(number: i64) -> Option<Operation> {
     Some(Operation::Increment(Increment::Once(number)))
 }
 
 impl Strong {
     /// As somebody who knows how far the keys are by now.
-    async fn transact(&self, via: NodeId, parts: &[Part]) -> Result<Vec<Agreement>, Failure> {
+    pub(crate) async fn transact(
+        &self,
+        via: NodeId,
+        parts: &[Part],
+    ) -> Result<Vec<Agreement>, Failure> {
         let heard = self.change(via, "heard", put("")).await.expect("a majority is up").context;
         let number = self.0.client().next_operation();
         self.transact_as(number, heard, via, parts).await
@@ -74,7 +78,7 @@ impl Strong {
         }
     }
 
-    async fn number(&self, via: NodeId, key: &str) -> i64 {
+    pub(crate) async fn number(&self, via: NodeId, key: &str) -> i64 {
         let (_, value) = self.get(via, key).await.expect("a majority is up");
         value.map_or(0, |value| value.parse().expect("a number"))
     }

@@ -1,9 +1,7 @@
-//! A backup of a running node: all its rows as they were at one moment, page behind page.
+//! Messages with which a client backs up a running node.
 //!
-//! A client numbers its questions. Page 0 announces the backup: from then on the node removes nothing that others have
-//! taken over from it. Page 1 fixes the moment, and from page 1 on the rows come. Whoever backs up several nodes asks all
-//! of them for page 0 before it asks any of them for page 1; so what moves from one node to another meanwhile is in the
-//! backup of one of them at least.
+//! The client takes all nodes through the steps of [`BackupStep`]; `atoll_node::backup::cut`
+//! explains why the result is consistent.
 //!
 //! ```text
 //!  a page, per row
@@ -20,22 +18,76 @@ use serde::{Deserialize, Serialize};
 
 use crate::{limits::DUMP_ROWS_MAX, tails::cut};
 
-/// Asks for a page of a backup.
+/// A request for one step of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backup {
     /// The same for all nodes and pages of one backup; drawn at random.
     pub backup: u128,
-    /// Which page: 0 announces the backup, 1 fixes its moment. The last page that was answered may be asked for again.
-    pub page: u32,
+    /// The step to perform.
+    pub step: BackupStep,
 }
 
-/// A page of a backup.
+/// The steps of a backup, in order. Every step may be repeated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BackupStep {
+    /// Checks that the node can be backed up, and returns its [`BackupStatus`].
+    Prepare,
+    /// Pauses the node's commits and takes a snapshot, which replaces that of an earlier attempt.
+    Pause {
+        /// The number of the attempt, which increases within one backup.
+        attempt: u32,
+        /// The time after which the node resumes by itself, in milliseconds.
+        limit_ms: u32,
+    },
+    /// Resumes commits and returns the node's [`BackupStatus`]. Fails if the node has applied a
+    /// commit since it took the snapshot.
+    Resume {
+        /// The attempt that paused the node.
+        attempt: u32,
+    },
+    /// Returns a page of the snapshot. Pages are numbered from 1 and must be read in order.
+    Page(u32),
+    /// Resumes commits and discards the snapshot.
+    Cancel,
+}
+
+/// The state of a node, from which the client determines whether a backup is complete.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupStatus {
+    /// The epoch of the node's view; 0 in a page of rows.
+    pub epoch: u64,
+    /// The distinct combinations of N and "is strong" among the node's buckets.
+    pub buckets: Vec<(u8, bool)>,
+    /// The partitions in which the node may lack strong records that it once acknowledged, as a
+    /// bitmap: partition `p` is bit `p % 8` of byte `p / 8`.
+    pub incomplete: Vec<u8>,
+}
+
+impl BackupStatus {
+    /// Adds a partition to [`BackupStatus::incomplete`].
+    pub fn mark_incomplete(&mut self, partition: u16) {
+        let byte = usize::from(partition / 8);
+        self.incomplete.resize(self.incomplete.len().max(byte + 1), 0);
+        self.incomplete[byte] |= 1 << (partition % 8);
+    }
+
+    /// Returns the partitions in [`BackupStatus::incomplete`], in ascending order.
+    pub fn incomplete_partitions(&self) -> impl Iterator<Item = u16> {
+        (0..=u16::MAX).take(self.incomplete.len() * 8).filter(|partition| {
+            self.incomplete[usize::from(partition / 8)] & (1 << (partition % 8)) != 0
+        })
+    }
+}
+
+/// The reply to any step of a backup. Only the reply to [`BackupStep::Page`] has rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupPage {
     /// About how many rows there are in all, for whoever shows how far it is.
     pub rows_in_all: u64,
     /// There is no page behind this one, and the node has forgotten the backup.
     pub ends: bool,
+    /// The state of the node. A page of rows reports only the damage that was found in it.
+    pub status: BackupStatus,
     /// Tail: [`BackupRow`]s; see [`BackupPage::read`].
     #[serde(skip)]
     pub rows: Bytes,

@@ -39,7 +39,7 @@ pub use access::{
     Access, AccessChange, BadGrant, BucketPattern, Certificates, Grant, Granted, Principal, Right,
     Serial,
 };
-pub use backup::{Backup, BackupPage, BackupRow};
+pub use backup::{Backup, BackupPage, BackupRow, BackupStatus, BackupStep};
 pub use batch::{Batch, Batched};
 pub use bucket::BucketId;
 pub use collection::{

@@ -79,6 +79,8 @@ kinds! {
     Damage = "damage";
     /// A file of the storage engine gets a flipped bit or bad sectors, or is truncated or removed.
     Corruption = "corruption";
+    /// A slow and unreliable client takes backups, each of which pauses the commits of all nodes.
+    Backup = "backup";
     /// A wall clock jumps by an hour, or drifts.
     Clock = "clock";
     /// A disk takes long to sync.

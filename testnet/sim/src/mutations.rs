@@ -43,6 +43,9 @@ pub fn word(mutation: Mutation) -> &'static str {
         Mutation::ReplyWithRecord => "reply-with-record",
         Mutation::CountDoubt => "count-doubt",
         Mutation::TrustOtherRole => "trust-other-role",
+        Mutation::BackupWithoutPause => "backup-without-pause",
+        Mutation::BackupIgnoresExpiry => "backup-ignores-expiry",
+        Mutation::BackupIgnoresCoverage => "backup-ignores-coverage",
         Mutation::DeleteWithoutEvent => "delete-without-event",
         Mutation::ForgetLease => "forget-lease",
         Mutation::FallbackIsOwner => "fallback-is-owner",
@@ -140,6 +143,8 @@ pub enum Where {
     With(Kind),
     /// In the fixed seeds with all faults, while tombstones are collected.
     Collection,
+    /// In the fixed seeds with strong keys and backups, and no other faults.
+    Backup,
     /// In the model of one key.
     Model,
     /// Nowhere: too few seeds meet what it breaks. A story in `tests/` plays it.
@@ -148,7 +153,7 @@ pub enum Where {
 
 /// Whether a bug is one of strong keys: others are looked for without them.
 pub fn is_of_strong(mutation: Mutation) -> bool {
-    place(mutation) == Where::Strong
+    matches!(place(mutation), Where::Strong | Where::Backup)
 }
 
 /// Whether a bug is one of watches: others are looked for without watchers.
@@ -161,6 +166,9 @@ pub fn place(mutation: Mutation) -> Where {
     match mutation {
         Mutation::StopReplayAtDamage | Mutation::HideDamagedBlock => Where::With(Kind::Corruption),
         Mutation::TrustOtherRole => Where::Model,
+        Mutation::BackupWithoutPause
+        | Mutation::BackupIgnoresExpiry
+        | Mutation::BackupIgnoresCoverage => Where::Backup,
         Mutation::FenceOthersOnly
         | Mutation::VoteAfterOne
         | Mutation::KeepEra
@@ -267,6 +275,7 @@ pub fn look_for(mutation: Mutation, jobs: usize) -> io::Result<Option<String>> {
             command.args(["--seeds", &seeds, "--faults", LOSSES])
         }
         Where::Kinds | Where::Strong => command.args(["--seeds", &seeds]),
+        Where::Backup => command.args(["--seeds", &seeds, "--faults", Kind::Backup.word()]),
         Where::Ring => {
             let ring = Kind::Ring.word();
             command.args(["--registers-only", "--seeds", &seeds, "--faults", ring])

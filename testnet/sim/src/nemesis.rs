@@ -311,6 +311,7 @@ impl Nemesis {
             }
             Kind::Ring => self.trouble_the_ring(world),
             Kind::Stop | Kind::Twin => unreachable!("done above"),
+            Kind::Backup => unreachable!("backups have a client of their own"),
         };
         if let Some(said) = said {
             self.happened(world, kind, &said);

@@ -25,7 +25,7 @@ use futures_util::future::{join, join_all, join5};
 use tokio::time::Instant;
 
 use crate::{
-    buckets,
+    backup, buckets,
     cluster::{Cluster, Lies, SECOND_KEYS, THIRD_COPIES, THIRD_KEYS, key_of, read},
     durable_copies,
     faults::Kind,
@@ -180,7 +180,9 @@ async fn story(seed: u64, settings: &Settings) -> Verdict {
     let first_of_locks = clients + if has_strong { strong::CLIENTS + 1 } else { 0 };
     let first_watcher = first_of_locks + if has_locks { locks::CLIENTS } else { 0 };
     let clients = first_watcher + if has_watchers { watch::CLIENTS } else { 0 };
-    let mut mischief = Nemesis::new(chance.split(), drawn, fault_pause_ms, clients);
+    let backups = backup::Client::draw(seed, settings, clients).filter(|_| has_strong);
+    let all_clients = clients + u32::from(backups.is_some());
+    let mut mischief = Nemesis::new(chance.split(), drawn, fault_pause_ms, all_clients);
     let number = NodeId(CLIENTS_FROM + sessions + 1);
     let ring_pause_ms = chance.of(&[300, 1500, 5000]);
     let mut operator = Operator::new(chance.split(), number, ring_pause_ms, nodes, is_wide);
@@ -248,7 +250,10 @@ async fn story(seed: u64, settings: &Settings) -> Verdict {
         let agreeing = join_all(of_strong.into_iter().map(|client| client.run(&world)));
         let locking = join_all(of_locks.into_iter().map(|worker| worker.run(&world)));
         let agreeing = join(agreeing, locking);
-        join5(faults, changing, asked, counting, agreeing).await;
+        let backing_up = join_all(backups.iter().map(|client| client.run(&world)));
+        let (_, backups) =
+            join(join5(faults, changing, asked, counting, agreeing), backing_up).await;
+        backups.iter().flatten().for_each(|backup| backup.check(&mut world.borrow_mut()));
         if changes {
             come_to_rest(&world, &mut mischief, &mut operator).await;
         }
@@ -334,7 +339,9 @@ fn entered(cluster: &Cluster, keys: &[String], before: &View, after: &View) -> u
 
 /// Some runs know one kind of fault or two, most of them many.
 fn drawn_kinds(chance: &mut SeededRng, allowed: &[Kind]) -> Vec<Kind> {
-    let is_drawn_here = |kind: &Kind| !Kind::OF_COPIES.contains(kind) && *kind != Kind::Corruption;
+    let is_drawn_here = |kind: &Kind| {
+        !Kind::OF_COPIES.contains(kind) && !matches!(kind, Kind::Corruption | Kind::Backup)
+    };
     let allowed: Vec<Kind> = allowed.iter().copied().filter(is_drawn_here).collect();
     let allowed = &allowed[..];
     if allowed.is_empty() {

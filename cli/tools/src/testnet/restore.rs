@@ -1,12 +1,12 @@
 //! `atoll cluster restore` without `--config`: restores a whole testnet from a backup.
 
 use atoll_cli::cluster::restore::{
-    RestoreArgs, check, check_data, expect_data, make_room, refused, restore, say,
+    RestoreArgs, check, check_data, expect_data, make_room, refused, restore, say, verify,
 };
 use atoll_client::NodeId;
 use atoll_node::{
     NodeConfig,
-    backup::{restore::Extent, set::BackupSet},
+    backup::{restore::Extent, set::BackupSet, verify::Files},
 };
 use atoll_testnet::{Condition, Home, Node, Testnet};
 
@@ -26,6 +26,7 @@ pub async fn run(args: &RestoreArgs, format: Format) -> Result<()> {
             "--config FILE on the host of each node, or --testnet NAME to make a testnet of it here",
         ));
     };
+    verify(set, Files::All)?;
     let is_there = home.entry(name)?.join("testnet.toml").is_file();
     let (testnet, lock) = if is_there {
         let testnet = Testnet::open(&home, Some(name))?;

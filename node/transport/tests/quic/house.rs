@@ -440,7 +440,9 @@ pub fn of_kind(kind: Kind) -> Request {
         Kind::Fetch => fetch("3"),
         Kind::RepairStatus => Request::RepairStatus(RepairQuery {}),
         Kind::RepairRun => Request::RepairRun(RepairRun { partition: None, accept_loss: false }),
-        Kind::Backup => Request::Backup(Backup { backup: 1, page: 0 }),
+        Kind::Backup => {
+            Request::Backup(Backup { backup: 1, step: atoll_wire::BackupStep::Prepare })
+        }
         Kind::Faults => Request::Faults(FaultsRequest { list: None }),
         Kind::Dump => Request::Dump(Dump { partition: 0, hints: false, after: Bytes::new() }),
         Kind::Recall => {

@@ -4,17 +4,17 @@ use atoll_antientropy::Kind as ValueKind;
 use atoll_paxos::{Ballot, Condition, Phase};
 use atoll_ring::{Epoch, Level, NodeId, Quorum, QuorumRequest};
 use atoll_wire::{
-    Ack, Agreement, Backup, BackupPage, BackupRow, Batch, Batched, BucketChange, BucketChanged,
-    BucketId, Buckets, BucketsQuery, Change, Collect, CollectStep, Collected, Commit, Compare,
-    CompareRoots, Copy, Covered, Covering, Deed, Differing, Doubt, Dump, Dumped, DumpedRow, Effect,
-    Entries, Envelope, ErrorCode, Explain, Explained, Failure, FaultList, FaultsReport,
-    FaultsRequest, Fetch, Fetched, Found, Frame, FrameError, Get, Health, Hello, Kind, Lane,
-    LegsQuery, LegsReport, List, Listed, Many, ManyReply, Measured, MovesQuery, MovesReport,
-    NodeLegs, NodeStatus, Outcome, PartitionRepair, PeerStatus, Ping, Pong, Propose, Proposed,
-    Raft, RaftReply, Recall, Recalled, Receipt, Repair, RepairQuery, RepairReport, RepairRun,
-    RepairStarted, Replica, ReplicaReport, Replicate, Replicated, Reply, Request, Returned, Role,
-    Roots, Scan, Scanned, StatusQuery, Step, Stored, StrongWrite, Times, Trace, Transact,
-    Unmatched, ViewQuery, ViewReply, Welcome, Write,
+    Ack, Agreement, Backup, BackupPage, BackupRow, BackupStatus, BackupStep, Batch, Batched,
+    BucketChange, BucketChanged, BucketId, Buckets, BucketsQuery, Change, Collect, CollectStep,
+    Collected, Commit, Compare, CompareRoots, Copy, Covered, Covering, Deed, Differing, Doubt,
+    Dump, Dumped, DumpedRow, Effect, Entries, Envelope, ErrorCode, Explain, Explained, Failure,
+    FaultList, FaultsReport, FaultsRequest, Fetch, Fetched, Found, Frame, FrameError, Get, Health,
+    Hello, Kind, Lane, LegsQuery, LegsReport, List, Listed, Many, ManyReply, Measured, MovesQuery,
+    MovesReport, NodeLegs, NodeStatus, Outcome, PartitionRepair, PeerStatus, Ping, Pong, Propose,
+    Proposed, Raft, RaftReply, Recall, Recalled, Receipt, Repair, RepairQuery, RepairReport,
+    RepairRun, RepairStarted, Replica, ReplicaReport, Replicate, Replicated, Reply, Request,
+    Returned, Role, Roots, Scan, Scanned, StatusQuery, Step, Stored, StrongWrite, Times, Trace,
+    Transact, Unmatched, ViewQuery, ViewReply, Welcome, Write,
     bucket::{Alteration, Creation, Properties, Property},
     collection::decode_floors,
     faults::{ClockFault, DiskFault, LinkFault, SeededRng, When},
@@ -771,7 +771,10 @@ fn of_repair() -> BoxedStrategy<Request> {
         (any::<(u16, bool)>(), bytes()).prop_map(|((partition, hints), after)| {
             Request::Dump(Dump { partition, hints, after })
         }),
-        any::<(u128, u32)>().prop_map(|(backup, page)| Request::Backup(Backup { backup, page })),
+        any::<(u128, u32)>().prop_map(|(backup, page)| Request::Backup(Backup {
+            backup,
+            step: BackupStep::Page(page)
+        })),
         option::of(faults())
             .prop_map(|list| Request::Faults(FaultsRequest { list: list.map(Box::new) })),
         (any::<(u32, u64)>(), commit(), commit()).prop_map(|((node, start_id), found, commit)| {
@@ -1149,7 +1152,12 @@ fn about_repair() -> BoxedStrategy<(Kind, Reply)> {
             .prop_map(|(more, rows)| (Kind::Dump, Reply::Dumped(Dumped { more, rows }))),
         (any::<(u64, bool)>(), bytes()).prop_map(|((rows_in_all, ends), rows)| (
             Kind::Backup,
-            Reply::BackedUp(BackupPage { rows_in_all, ends, rows })
+            Reply::BackedUp(BackupPage {
+                rows_in_all,
+                ends,
+                status: BackupStatus::default(),
+                rows
+            })
         )),
         (faults(), any::<u64>()).prop_map(|(list, wall_ms)| (
             Kind::Faults,

@@ -17,12 +17,12 @@ use atoll_antientropy::{Actor, Event, Floor};
 use atoll_paxos::{Ballot, Condition, Phase};
 use atoll_ring::{Epoch, Level, NodeId, Quorum, QuorumRequest};
 use atoll_wire::{
-    Ack, Agreement, Ask, Backup, BackupPage, BackupRow, Batch, Batched, BucketChange,
-    BucketChanged, BucketId, Buckets, BucketsQuery, Change, Collect, CollectStep, Collected,
-    Commit, Compare, CompareRoots, Copy, Covered, Covering, Deed, Differing, Doubt, Dump, Dumped,
-    DumpedRow, Effect, Entries, Envelope, ErrorCode, Explain, Explained, Failure, FaultList,
-    FaultsReport, FaultsRequest, Fetch, Fetched, Found, Frame, Get, Health, Hello, Kind, Lane,
-    LegsQuery, LegsReport, List, Listed, Many, ManyReply, Measured, MoveReport, MovesQuery,
+    Ack, Agreement, Ask, Backup, BackupPage, BackupRow, BackupStatus, BackupStep, Batch, Batched,
+    BucketChange, BucketChanged, BucketId, Buckets, BucketsQuery, Change, Collect, CollectStep,
+    Collected, Commit, Compare, CompareRoots, Copy, Covered, Covering, Deed, Differing, Doubt,
+    Dump, Dumped, DumpedRow, Effect, Entries, Envelope, ErrorCode, Explain, Explained, Failure,
+    FaultList, FaultsReport, FaultsRequest, Fetch, Fetched, Found, Frame, Get, Health, Hello, Kind,
+    Lane, LegsQuery, LegsReport, List, Listed, Many, ManyReply, Measured, MoveReport, MovesQuery,
     MovesReport, NodeLegs, NodeStatus, One, Outcome, Part, PartitionRepair, PeerStatus, Ping, Pong,
     Propose, Proposed, Raft, RaftReply, Recall, Recalled, Receipt, Remains, RemainsQuery, Repair,
     RepairQuery, RepairReport, RepairRun, RepairStarted, Replica, ReplicaReport, Replicate,
@@ -314,7 +314,10 @@ fn requests() -> Vec<Request> {
         Request::Explain(Explain { key: key.clone(), quorum }),
         Request::Faults(FaultsRequest { list: Some(Box::new(faults())) }),
         Request::Legs(LegsQuery {}),
-        Request::Backup(Backup { backup: 0x5152_5354_5556, page: 301 }),
+        Request::Backup(Backup {
+            backup: 0x5152_5354_5556,
+            step: BackupStep::Pause { attempt: 301, limit_ms: 125 },
+        }),
         Request::StrongWrite(StrongWrite {
             token: 306,
             phase: Phase::Commit { others: vec![key.clone()] },
@@ -618,7 +621,8 @@ fn backup_page() -> BackupPage {
         row: row.into(),
         value: value.into(),
     };
-    let page = BackupPage { rows_in_all: 320_000, ends: true, ..BackupPage::default() };
+    let status = BackupStatus { epoch: 321, buckets: vec![(3, true)], incomplete: vec![5] };
+    let page = BackupPage { rows_in_all: 320_000, ends: true, status, ..BackupPage::default() };
     page.with(&[row(0, "one row", "one value"), row(4, "another", "")])
 }
 

@@ -1,0 +1,111 @@
+//! Which nodes a backup must include.
+//!
+//! A decided record of a strong key is stored on a majority of the key's owners, so a backup
+//! contains it if the owners that are missing from the backup do not form a majority. An owner that
+//! may have lost records counts as missing. For other buckets, one owner per partition is enough.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
+
+use atoll_ring::{NodeId, Owners, Partition, View};
+use atoll_wire::BackupStatus;
+
+use crate::mutation::{self, Mutation};
+
+/// The nodes and buckets of a backup.
+#[derive(Clone, Debug, Default)]
+pub struct Coverage {
+    /// The included nodes, each with the partitions in which it may have lost strong records.
+    pub nodes: BTreeMap<NodeId, BTreeSet<Partition>>,
+    /// The distinct combinations of N and "is strong" among the buckets.
+    pub buckets: BTreeSet<(u8, bool)>,
+}
+
+/// Partitions of which a backup has too few replicas.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Uncovered {
+    /// The N of the affected buckets.
+    pub n: u8,
+    /// True if the affected buckets are strong.
+    pub is_strong: bool,
+    /// The affected partitions.
+    pub partitions: BTreeSet<Partition>,
+    /// Their owners that are not in the backup.
+    pub absent: BTreeSet<NodeId>,
+    /// Their owners that are in the backup but may have lost records.
+    pub incomplete: BTreeSet<NodeId>,
+}
+
+impl Coverage {
+    /// Includes a node, or adds to what is known about it.
+    pub fn add(&mut self, node: NodeId, status: &BackupStatus) {
+        self.nodes.entry(node).or_default().extend(status.incomplete_partitions().map(Partition));
+        self.buckets.extend(&status.buckets);
+    }
+
+    /// Checks that every partition of every bucket has enough replicas in the backup.
+    ///
+    /// # Errors
+    /// Returns the uncovered partitions of the buckets with the smallest affected N.
+    pub fn check(&self, view: &View) -> Result<(), Uncovered> {
+        if mutation::is_on(Mutation::BackupIgnoresCoverage) {
+            return Ok(());
+        }
+        for (n, is_strong) in self.buckets.iter().copied() {
+            let (partitions, absent, incomplete) = Default::default();
+            let mut uncovered = Uncovered { n, is_strong, partitions, absent, incomplete };
+            for partition in view.partitions().all() {
+                match view.owners(partition).first(n) {
+                    Owners::One(owners) => self.check_owners(partition, owners, &mut uncovered),
+                    Owners::Joint { old, new } => {
+                        self.check_owners(partition, old, &mut uncovered);
+                        self.check_owners(partition, new, &mut uncovered);
+                    }
+                }
+            }
+            if !uncovered.partitions.is_empty() {
+                return Err(uncovered);
+            }
+        }
+        Ok(())
+    }
+
+    fn check_owners(&self, partition: Partition, owners: &[NodeId], uncovered: &mut Uncovered) {
+        let is_missing = |owner: &&NodeId| {
+            let incomplete = self.nodes.get(*owner);
+            incomplete.is_none_or(|set| uncovered.is_strong && set.contains(&partition))
+        };
+        let missing: Vec<NodeId> = owners.iter().filter(is_missing).copied().collect();
+        let limit = if uncovered.is_strong { owners.len() / 2 + 1 } else { owners.len() };
+        if missing.len() >= limit {
+            uncovered.partitions.insert(partition);
+            for owner in missing {
+                match self.nodes.contains_key(&owner) {
+                    true => uncovered.incomplete.insert(owner),
+                    false => uncovered.absent.insert(owner),
+                };
+            }
+        }
+    }
+}
+
+impl fmt::Display for Uncovered {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (count, n) = (self.partitions.len(), self.n);
+        let (kind, lack) = match self.is_strong {
+            true => ("strong buckets", "lack a majority of their owners"),
+            false => ("buckets", "lack all of their owners"),
+        };
+        write!(f, "{count} partitions of {kind} with n={n} {lack}")?;
+        let causes = [("not included", &self.absent), ("recovering or damaged", &self.incomplete)];
+        for (cause, nodes) in causes.into_iter().filter(|(_, nodes)| !nodes.is_empty()) {
+            let names: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
+            write!(f, "; {cause}: {}", names.join(", "))?;
+        }
+        Ok(())
+    }
+}
+
+impl std::error::Error for Uncovered {}

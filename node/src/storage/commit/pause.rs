@@ -1,0 +1,32 @@
+//! Pausing the commit writer, so that the stores of several nodes can be captured at one instant.
+
+use std::sync::atomic::Ordering;
+
+use tokio::sync::OwnedMutexGuard;
+
+use super::Disk;
+
+impl Disk {
+    /// Stops the writer before its next commit, until the guard is dropped. Writes are still queued
+    /// and visible to reads, but are not acknowledged. This does not wait for a sync in progress.
+    pub(crate) async fn pause(&self) -> OwnedMutexGuard<()> {
+        self.shared.gate.clone().lock_owned().await
+    }
+
+    /// Returns a counter that increases before each change to the store.
+    pub(crate) fn applied_groups(&self) -> u64 {
+        self.shared.applied_groups.load(Ordering::SeqCst)
+    }
+
+    /// Runs a long read of the store on a blocking thread. If the writer is a task, the read runs
+    /// inline, so that a simulation stays deterministic.
+    pub(crate) async fn run_blocking<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        match self.shared.wakes.get() {
+            Some(_) => tokio::task::spawn_blocking(read).await.expect("reading does not panic"),
+            None => read(),
+        }
+    }
+}
