@@ -12,9 +12,19 @@ use crate::{
     version::Version,
 };
 
+/// The progress of a pass.
+#[derive(Default)]
+pub(crate) struct Cursor {
+    step: Step,
+    /// The newest files when the pass began. Later ones are left to the next pass, so that a pass
+    /// ends even if the engine writes faster than it is verified.
+    last_table: u32,
+    last_segment: u32,
+}
+
 /// The next thing to verify. A file that has been removed in the meantime is skipped.
 #[derive(Clone, Copy, Default)]
-pub(crate) enum Cursor {
+enum Step {
     #[default]
     Manifest,
     /// The block of the first table with at least this number.
@@ -29,46 +39,55 @@ pub(crate) fn verify(core: &Core, cursor: &mut Cursor, budget_bytes: u64) -> Res
     while bytes < budget_bytes.max(1) {
         core.is_well()?;
         let version = core.version();
-        *cursor = match *cursor {
-            Cursor::Manifest => {
+        cursor.step = match cursor.step {
+            Step::Manifest => {
                 bytes += core.manifest.lock().verify(&*core.folder)?;
-                Cursor::Table(0, 0)
+                cursor.last_table = version.tables.iter().map(|it| it.number).max().unwrap_or(0);
+                cursor.last_segment = version.segments.keys().max().copied().unwrap_or(0);
+                Step::Table(0, 0)
             }
-            Cursor::Table(number, block) => {
-                let tables = version.tables.iter().filter(|table| table.number >= number);
+            Step::Table(number, block) => {
+                let tables = version
+                    .tables
+                    .iter()
+                    .filter(|table| (number..=cursor.last_table).contains(&table.number));
                 match tables.min_by_key(|table| table.number) {
-                    None => Cursor::Segment(0, Source::Log, 0),
-                    Some(table) if table.number > number => Cursor::Table(table.number, 0),
+                    None => Step::Segment(0, Source::Log, 0),
+                    Some(table) if table.number > number => Step::Table(table.number, 0),
                     Some(table) => match table.verify_block(block) {
                         Some(checked) => {
                             bytes += checked;
-                            Cursor::Table(number, block + 1)
+                            Step::Table(number, block + 1)
                         }
                         None => {
                             bytes += table.verify_index(&*core.folder);
-                            Cursor::Table(number + 1, 0)
+                            Step::Table(number + 1, 0)
                         }
                     },
                 }
             }
-            Cursor::Segment(number, source, from) => {
-                match version.segments.range(number..).next() {
+            Step::Segment(number, source, from) => {
+                match version
+                    .segments
+                    .range(number..)
+                    .find(|(next, _)| **next <= cursor.last_segment)
+                {
                     None => {
-                        *cursor = Cursor::Manifest;
+                        cursor.step = Step::Manifest;
                         return Ok(Verified { bytes, is_complete: true });
                     }
-                    Some((next, _)) if *next > number => Cursor::Segment(*next, Source::Log, 0),
+                    Some((next, _)) if *next > number => Step::Segment(*next, Source::Log, 0),
                     Some((_, segment)) => {
                         let until = from.saturating_add(budget_bytes.max(1) - bytes);
                         let (at, is_done) =
                             verify_segment(core, &version, segment, source, from, until)?;
                         bytes += at - from;
                         match source {
-                            _ if !is_done => Cursor::Segment(number, source, at),
+                            _ if !is_done => Step::Segment(number, source, at),
                             Source::Log if number >= version.in_tables.segment => {
-                                Cursor::Segment(number, Source::Keys, 0)
+                                Step::Segment(number, Source::Keys, 0)
                             }
-                            _ => Cursor::Segment(number + 1, Source::Log, 0),
+                            _ => Step::Segment(number + 1, Source::Log, 0),
                         }
                     }
                 }

@@ -451,6 +451,16 @@ fn verification_finds_latent_damage_within_its_budget() {
 }
 
 #[test]
+fn verification_pass_ends_although_writes_are_faster() {
+    let mut store = Store::filled(10);
+    let is_complete = (0..300).any(|_| {
+        store.write(10);
+        store.engine.verify(1000).expect("no failure").is_complete
+    });
+    assert!(is_complete);
+}
+
+#[test]
 fn corrupt_block_is_rewritten_from_the_cache() {
     let mut store = Store::empty(0);
     store.put(&key(0), Some("cached".into()));
