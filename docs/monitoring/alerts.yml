@@ -45,7 +45,7 @@ groups:
           summary: "{{ $labels.node }} has not known for five minutes whether it holds the same as the others"
           remedy: "atoll repair status shows which partitions"
       - alert: AtollInDoubt
-        expr: atoll_partitions_in_doubt + atoll_keys_in_doubt > 0
+        expr: atoll_partitions_in_doubt + atoll_keys_in_doubt + atoll_quarantined_ranges > 0
         for: 15m
         labels: {severity: ticket}
         annotations:

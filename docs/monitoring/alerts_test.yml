@@ -97,6 +97,8 @@ tests:
     input_series:
       - series: 'atoll_partitions_in_doubt{node="n3"}'
         values: '0 5x30'
+      - series: 'atoll_quarantined_ranges{node="n3"}'
+        values: '0x30'
       - series: 'atoll_keys_in_doubt{node="n3"}'
         values: '0x30'
     alert_rule_test:

@@ -157,6 +157,12 @@ pub enum Mutation {
     KeepFloor,
     /// The floor holds for a key whose record was damaged.
     DamagedIsCollected,
+    /// Keys in a quarantined range count as intact, so those that were lost read as absent.
+    DamagedRangeIsAbsent,
+    /// A damaged metadata row is treated as missing, not repaired from its mirror.
+    DamagedMetadataIsAbsent,
+    /// A listing omits damaged and quarantined keys.
+    ListingSkipsDamage,
     /// Expiry deletes all that the record knows.
     ExpireAll,
     /// An owner removes a record with an expired value, and tells nobody.
@@ -171,7 +177,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All of them.
-    pub const ALL: [Mutation; 79] = [
+    pub const ALL: [Mutation; 82] = [
         Mutation::SkipFsync,
         Mutation::ReuseDot,
         Mutation::DotOutsideTurn,
@@ -246,6 +252,9 @@ impl Mutation {
         Mutation::CopyWithoutFloor,
         Mutation::KeepFloor,
         Mutation::DamagedIsCollected,
+        Mutation::DamagedRangeIsAbsent,
+        Mutation::DamagedMetadataIsAbsent,
+        Mutation::ListingSkipsDamage,
         Mutation::ExpireAll,
         Mutation::ExpireAlone,
         Mutation::CollectWithoutFence,

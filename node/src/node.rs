@@ -268,6 +268,8 @@ impl Node {
         self.tasks.spawn(trees::grow(self.replica.clone()));
         self.tasks.spawn(revision_floor::maintain(self.replica.clone()));
         self.tasks.spawn(quarantine::watch(self.replica.clone()));
+        self.tasks.spawn(repair::ranges::verify(self.replica.clone()));
+        self.tasks.spawn(repair::ranges::repair(self.replica.clone()));
         self.tasks.spawn(rebalance::copy::watch(self.rebalance.clone()));
         self.tasks.spawn(rebalance::clean::watch(self.rebalance.clone()));
         self.tasks.spawn(buckets::purge::watch(self.replica.clone(), self.activity.clone()));

@@ -32,7 +32,7 @@ use crate::{
     cluster::Cluster,
     replica::{LocalReplica, strong::forgotten, trees::TreeName},
     request::activity::Activity,
-    storage::StoreError,
+    storage::{StoreError, guard::RowRange},
     strong::Strong,
 };
 
@@ -42,6 +42,7 @@ pub(crate) mod exchange;
 pub(crate) mod handoff;
 mod mend;
 pub(crate) mod quarantine;
+pub(crate) mod ranges;
 pub(crate) mod scrub;
 
 /// Comparisons that one node leads at the same time. Each takes about a second for waiting alone, and every partition is
@@ -190,8 +191,9 @@ impl Repair {
 
     /// What a ping to this peer, or the answer to one, says. A node that does not serve yet may be in doubt before long.
     pub(crate) fn roots(&self, peer: NodeId) -> Roots {
-        let vouched =
-            self.replica.lifecycle.actor().is_some() && !self.replica.doubt.covers_any_partition();
+        let vouched = self.replica.lifecycle.actor().is_some()
+            && !self.replica.doubt.covers_any_partition()
+            && !self.replica.quarantine.has_unverified_digests(&RowRange::ALL);
         let forgotten = forgotten(&self.replica).fold(0, |all, partition| all | bit(partition));
         Roots { sum: self.replica.trees.sum(peer), vouched, forgotten }
     }
@@ -368,7 +370,8 @@ impl Repair {
                 in_doubt: self
                     .replica
                     .doubt
-                    .covers_any_of(partition, self.replica.buckets.any_strong()),
+                    .covers_any_of(partition, self.replica.buckets.any_strong())
+                    || self.replica.quarantine.has_range_in(partition),
                 keys_repaired: book.keys_repaired,
                 bytes: book.bytes,
                 backlog: book.backlog,

@@ -19,6 +19,7 @@ pub(crate) mod leases;
 pub(crate) mod lifecycle;
 pub(crate) mod permissions;
 pub(crate) mod place;
+pub(crate) mod quarantine;
 pub(crate) mod strays;
 pub(crate) mod strong;
 pub(crate) mod trees;
@@ -64,6 +65,7 @@ use buckets::Buckets;
 use floors::{Floors, KeyFloor};
 use hints::Hints;
 use lifecycle::Lifecycle;
+use quarantine::Quarantine;
 use strays::Strays;
 use strong::{Kept, owner, steps::Steps, watches::Watches};
 use trees::Trees;
@@ -79,6 +81,7 @@ pub(crate) struct LocalReplica {
     pub(crate) buckets: Arc<Buckets>,
     pub(crate) trees: Trees,
     pub(crate) doubt: doubt::Doubt,
+    pub(crate) quarantine: Quarantine,
     pub(crate) hints: Hints,
     pub(crate) floors: Floors,
     pub(crate) steps: Steps,
@@ -104,6 +107,7 @@ impl LocalReplica {
             trees: Trees::open(disk.clone(), buckets.clone(), &cluster.secret, &view, id)?,
             disk_space: Arc::new(DiskSpace::of(disk.clone())),
             doubt: doubt::Doubt::open(disk.clone(), clock.now(), recovery_delay)?,
+            quarantine: Quarantine::open(disk.clone(), buckets.clone())?,
             hints: Hints::open(disk.clone(), hint_limits)?,
             floors: Floors::open(disk.clone(), &view, id)?,
             steps: Steps::open(&disk)?,
@@ -222,11 +226,15 @@ pub(crate) enum Own {
 }
 
 /// The own copy, if there is one. A damaged record is set aside, and is a missing one from then on; that it may once have
-/// been more is said by [`crate::replica::doubt::Doubt::covers`].
+/// been more is said by [`Quarantine::covers`].
 pub(crate) fn read(replica: &LocalReplica, row: &Bytes) -> Result<Option<Record>, StoreError> {
     let value = replica.disk.get(Space::Data, row)?;
+    let has_digest = value.is_none() && replica.disk.get(Space::Digests, row)?.is_some();
+    if quarantine::verify(replica, row)? {
+        return read(replica, row); // the record and its digest agree now
+    }
     match Own::of(row, value.clone()) {
-        Own::Missing if replica.disk.get(Space::Digests, row)?.is_none() => Ok(None),
+        Own::Missing if !has_digest => Ok(None),
         Own::Known(record) => Ok(Some(record)),
         // a record of which something is said and that is not there was lost, and that is damage too
         Own::Missing | Own::Corrupt => {
@@ -243,18 +251,12 @@ pub(crate) fn set_aside(
     damaged: Bytes,
 ) -> Result<(), StoreError> {
     replica.count_corrupt();
-    let view = replica.cluster.view();
-    let owners = match rows::partition_of_data(row) {
-        Some(partition) => view.living(view.owners(partition)),
-        None => Vec::new(),
-    };
-    let others = owners.into_iter().filter(|owner| *owner != replica.cluster.id).collect();
     tracing::warn!(row = %row.escape_ascii(), "a record is damaged; it is set aside and fetched anew");
     let before = replica.trees.summary(row)?;
     replica.trees.update(row, before, None);
-    replica.doubt.quarantine(row, damaged, others, replica.clock.now(), |is_tracked| {
-        replica.floors.note_damage(rows::partition_of_data(row).filter(|_| !is_tracked));
-    });
+    replica.floors.note_damage();
+    let gone = |space| Write { space, row: row.clone(), value: None };
+    replica.quarantine.add(row, damaged, vec![gone(Space::Data), gone(Space::Digests)])?;
     if strong::is_strong(replica, buckets::of_row(row)) {
         owner::forget_promise(replica, row);
     }
@@ -300,7 +302,7 @@ pub(crate) fn known(
 ) -> Result<(Known, Doubt), StoreError> {
     let known = match read(replica, row)? {
         Some(record) => Known::State(record),
-        None if replica.doubt.covers_key(row) => Known::Corrupt,
+        None if replica.quarantine.covers(row) => Known::Corrupt,
         None if mutation::is_on(Mutation::EmptyIsTruth) => return Ok((Known::Nothing, Doubt::No)),
         None => Known::Nothing,
     };
@@ -328,7 +330,7 @@ fn compared(
 /// Whether this node may once have known more of a key.
 pub(crate) fn doubt(replica: &LocalReplica, row: &Bytes, peer: Option<NodeId>) -> Doubt {
     match () {
-        () if replica.doubt.covers_key(row) => Doubt::Damaged,
+        () if replica.quarantine.covers(row) => Doubt::Damaged,
         () if mutation::is_on(Mutation::VoteAsBefore)
             && strong::is_strong(replica, buckets::of_row(row)) =>
         {
@@ -771,6 +773,12 @@ pub(crate) fn corrupt(cluster: &Cluster) -> Failure {
             cluster.id
         ),
     )
+}
+
+/// Returns the refusal of a node whose digests may not match its records.
+pub(crate) fn verifying(cluster: &Cluster) -> Failure {
+    let detail = format!("{} is verifying a damaged key range; try again shortly", cluster.id);
+    Failure { retry_after_ms: 1000, ..Failure::refused(ErrorCode::Corrupt, detail) }
 }
 
 pub(crate) fn overloaded() -> Failure {

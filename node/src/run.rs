@@ -192,7 +192,7 @@ async fn serve(
     let standing = seams.clone().map(|seams| obey_file(directory.faults(), seams)).transpose()?;
     let (disk, writer) = Disk::on_thread(store.clone(), Some(directory.mark()?))
         .map_err(|error| storage_failed(store.clone(), error))?;
-    let view = match stored_view(&*store)? {
+    let view = match stored_view(disk.guard())? {
         Some(view) => {
             check_removed(&view, config.node)?;
             // one that others have is taken over later, step by step

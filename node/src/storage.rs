@@ -18,6 +18,7 @@ mod damage;
 pub mod directory;
 pub(crate) mod disk_space;
 pub mod engine;
+pub mod guard;
 pub mod mark;
 pub mod memory;
 pub mod meta;
@@ -40,12 +41,14 @@ pub enum Space {
     Digests,
     /// Damaged records, under their names; while one is here its key is in doubt.
     Quarantine,
+    /// A second copy of [`Space::Meta`], maintained by [`guard::GuardedStore`].
+    Mirror,
 }
 
 impl Space {
     /// All of them.
-    pub const ALL: [Space; 5] =
-        [Space::Data, Space::Hints, Space::Meta, Space::Digests, Space::Quarantine];
+    pub const ALL: [Space; 6] =
+        [Space::Data, Space::Hints, Space::Meta, Space::Digests, Space::Quarantine, Space::Mirror];
 }
 
 /// One row to be written or removed.

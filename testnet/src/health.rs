@@ -130,7 +130,9 @@ impl Look {
             return vec![Flaw::NotReady];
         };
         let is_cut = self.net(report.node.id).is_some_and(|net| !net.cut.is_empty());
-        let is_in_doubt = status.partitions_in_doubt > 0 || status.keys_in_doubt > 0;
+        let is_in_doubt = status.partitions_in_doubt > 0
+            || status.keys_in_doubt > 0
+            || status.quarantined_ranges > 0;
         let flaws = [
             (is_cut, Flaw::Cut),
             (is_in_doubt, Flaw::InDoubt),

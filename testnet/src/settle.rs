@@ -254,6 +254,8 @@ pub(crate) fn unsettled(status: &NodeStatus) -> Option<String> {
         Some(format!("keeps {hints} hints"))
     } else if *partitions_in_doubt > 0 || *keys_in_doubt > 0 {
         Some(format!("doubts {partitions_in_doubt} partitions and {keys_in_doubt} keys"))
+    } else if status.quarantined_ranges > 0 {
+        Some(format!("has {} quarantined key ranges", status.quarantined_ranges))
     } else {
         None
     }

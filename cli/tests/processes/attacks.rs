@@ -105,7 +105,7 @@ fn harm(node: u16) -> Vec<Request> {
             held: None,
             ballot: None,
         }),
-        Request::Scan(Scan { partition: 1, after: none(), limit: 9 }),
+        Request::Scan(Scan { partition: 1, after: none(), limit: 9, through: none() }),
         Request::Copy(Copy { partition: 1, session: 1, tokens: (0, u64::MAX), after: none() }),
         Request::Dump(Dump { partition: 1, hints: false, after: none() }),
         Request::Backup(Backup { backup: 1, step: BackupStep::Prepare }),
@@ -165,7 +165,12 @@ fn nonsense(chance: &mut SeededRng) -> Request {
             held: Some([7; 16]),
             ballot: None,
         }),
-        6 => Request::Scan(Scan { partition, after: tail, limit: u16::MAX }),
+        6 => Request::Scan(Scan {
+            partition,
+            through: tail.slice(tail.len() / 2..),
+            after: tail,
+            limit: u16::MAX,
+        }),
         7 => Request::Copy(Copy {
             partition,
             session: number,

@@ -51,6 +51,8 @@ fn damaged_files_are_refused_by_name() {
         ("user.key", &["get", "k"]),
         ("testnet.toml", &["testnet", "start", "n1"]),
     ];
+    // with its copy, a damaged identity would be repaired
+    fs::remove_file(testnet.folder().join("n1/data/identity.copy")).expect("ours");
     for (file, arguments) in cases {
         let path = testnet.folder().join(file);
         let good = fs::read(&path).expect("a file of the testnet");

@@ -44,6 +44,7 @@ fn unsafe_or_wrong_settings_are_refused() {
 
     let identity = testnet.folder().join("n1/data/identity");
     let ours = fs::read_to_string(&identity).expect("ours");
+    fs::remove_file(identity.with_extension("copy")).expect("ours"); // it would repair the edit
     edit(&identity, "format = ", "format = 99"); // 991, 992: of a build that is not written yet
     refuses(&testnet, 1, 2, &["data format 99"]);
     fs::write(&identity, ours).expect("ours");
@@ -94,6 +95,7 @@ fn old_data_directory_is_refused_and_left_untouched() {
     };
 
     let identity = data.join("identity");
+    fs::remove_file(identity.with_extension("copy")).expect("writable");
     edit(&identity, "format = 5", "format = 4");
     assert_refused(&[&run, &restore, &set_aside, &recover], "data format 4");
     for format in 1..=3 {
@@ -110,6 +112,7 @@ fn old_data_directory_is_refused_and_left_untouched() {
 fn testnet_with_an_old_data_directory_is_refused_as_a_whole() {
     let testnet = Testnet::up_with_partitions(2, 24_050, 16);
     testnet.ok(&["testnet", "stop", "--all"]);
+    fs::remove_file(testnet.folder().join("n1/data/identity.copy")).expect("writable");
     edit(&testnet.folder().join("n1/data/identity"), "format = 5", "format = 4");
     fs::remove_dir_all(testnet.folder().join("n2/data")).expect("writable");
     let nodes = || ["n1", "n2"].map(|node| snapshot(&testnet.folder().join(node)));

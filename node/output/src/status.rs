@@ -194,6 +194,10 @@ fn remark(status: &NodeStatus) -> Option<String> {
         let keys = status.keys_in_doubt;
         remarks.push(format!("in doubt: {keys} keys whose records were damaged"));
     }
+    if status.quarantined_ranges > 0 {
+        let ranges = status.quarantined_ranges;
+        remarks.push(format!("{ranges} damaged key ranges are quarantined"));
+    }
     if !status.read_only.is_empty() {
         remarks.push(format!("read-only: {}", status.read_only));
     }
@@ -246,6 +250,7 @@ fn status_document(status: &NodeStatus) -> impl Serialize {
         ?doubt: unless_empty(&status.doubt),
         partitions_in_doubt: status.partitions_in_doubt,
         keys_in_doubt: status.keys_in_doubt,
+        quarantined_ranges: status.quarantined_ranges,
         hints: status.hints,
         hint_bytes: status.hint_bytes,
         hints_refused: status.hints_refused,

@@ -7,7 +7,7 @@
 use atoll_wire::{BackupRow, limits::DUMP_ROWS_MAX};
 use bytes::Bytes;
 
-use crate::storage::{Snapshot, Space, StoreError, meta, record::Record, rows};
+use crate::storage::{Snapshot, Space, StoreError, guard, meta, record::Record, rows};
 
 /// The spaces that are sent, in order. Digests have no checksum, so a restore recomputes them.
 pub(super) const ORDER: [Space; 4] = [Space::Meta, Space::Data, Space::Hints, Space::Quarantine];
@@ -55,6 +55,8 @@ impl Cursor {
 
 /// Verifies the checksum of a row and returns the row as it is sent.
 fn checked(space: Space, row: Bytes, value: Bytes) -> Result<BackupRow, StoreError> {
+    let is_range = space == Space::Meta && row.starts_with(rows::RANGE);
+    let value = if is_range { guard::range_without_digests(&row, &value)? } else { value };
     let space = match space {
         Space::Meta => meta::open(&row, &value).map(|_| space)?,
         Space::Data if Record::decode(&row, &value).is_err() => Space::Quarantine,

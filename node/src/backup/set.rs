@@ -375,7 +375,7 @@ impl Row {
             Space::Data => record.is_some(),
             Space::Meta => rows::is_of_any_life(&name) && meta::open(&name, &value).is_ok(),
             Space::Hints | Space::Quarantine => true,
-            Space::Digests => false,
+            Space::Digests | Space::Mirror => false,
         };
         match space.filter(is_valid) {
             Some(space) => Ok(Row { space, name, value, record }),

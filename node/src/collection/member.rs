@@ -25,7 +25,7 @@ use crate::{
         stopping,
     },
     request::failed,
-    storage::StoreError,
+    storage::{StoreError, guard::RowRange},
 };
 
 /// What a member remembers of a round.
@@ -234,8 +234,11 @@ fn in_round<T>(
 }
 
 fn has_damaged_key(replica: &LocalReplica, shard: Shard) -> bool {
-    let damaged = replica.doubt.keys_of(shard.partition, &Bytes::new(), usize::MAX);
-    damaged.iter().any(|row| shard_of(replica, row) == Some(shard))
+    let damaged = replica.quarantine.keys_of(shard.partition, &Bytes::new(), usize::MAX);
+    let rows = RowRange::of_partition(shard.partition);
+    replica.quarantine.has_range(&rows, shard.copies)
+        || replica.quarantine.has_unverified_digests(&rows)
+        || damaged.iter().any(|row| shard_of(replica, row) == Some(shard))
 }
 
 fn listing(floors: &ShardFloors) -> Collected {

@@ -57,7 +57,8 @@ fn of_key(replica: &LocalReplica, row: &Bytes) -> Result<Remains, StoreError> {
     for target in replica.hints.targets() {
         add(RowKind::Hint(target.0), disk.get(Space::Hints, &rows::hint(target, row))?);
     }
-    add(RowKind::Damaged, disk.get(Space::Quarantine, row)?);
+    let damaged = disk.get(Space::Quarantine, row)?;
+    add(RowKind::Damaged, damaged.or(replica.quarantine.covers(row).then(Bytes::new)));
     Ok(Remains { rows: found, floor: KeyFloor::of(replica, row).held, ..Remains::default() })
 }
 

@@ -59,7 +59,11 @@ fn of(coordinator: &Coordinator, place: &Place, replica: NodeId, in_doubt: bool)
     let measured = |leg| coordinator.peer_latencies.of(replica, leg);
     let member = place.view.member(replica);
     let (health, round_trip_micros) = match replica == coordinator.cluster.id {
-        true if coordinator.replica.doubt.covers(&place.row) => (Health::InDoubt, 0),
+        true if coordinator.replica.doubt.covers(&place.row)
+            || coordinator.replica.quarantine.covers(&place.row) =>
+        {
+            (Health::InDoubt, 0)
+        }
         true => (Health::Up, 0),
         false => match coordinator.cluster.failure_detector.health(replica) {
             (Health::Up, time) if in_doubt => (Health::InDoubt, time),

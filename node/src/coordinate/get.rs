@@ -328,7 +328,7 @@ impl Read {
                 return Outcome::Read(self, joined);
             }
             Verdict::Lost => {
-                if self.reports.iter().any(|report| report.outcome == Did::Corrupt) {
+                if self.damaged {
                     Box::pin(self.hear_the_others()).await; // whether every copy is damaged makes a difference to whoever reads
                 } else {
                     self.hear_the_asked(LOST_PATIENCE).await; // the error says who has answered

@@ -24,9 +24,10 @@ use super::{
     get::{Reader, read_state},
 };
 use crate::{
-    replica::{self, LocalReplica, fence, place::Place},
+    mutation::{self, Mutation},
+    replica::{self, LocalReplica, buckets::of_row, fence, place::Place},
     request::{Due, failed},
-    storage::{Space, record::Record, rows},
+    storage::{Space, guard::RowRange, record::Record, rows},
 };
 
 /// Rows that owners may look at for one page. A bucket of a few keys in a large store takes many pages.
@@ -137,7 +138,9 @@ async fn side_by_side(
     for (row, said) in said {
         let first = &said[0].1;
         let all_say_so = said.iter().filter(|(counts, _)| *counts).count() == counted;
-        let agree = all_say_so && said.iter().all(|(_, one)| one.digest == first.digest);
+        let is_damaged = first.digest == ScannedRow::DAMAGED;
+        let agree =
+            all_say_so && !is_damaged && said.iter().all(|(_, one)| one.digest == first.digest);
         let alive = match agree {
             true => first.alive,
             false => has_value(coordinator, &place, quorum, &row, due).await?,
@@ -194,6 +197,17 @@ async fn ask_enough(
                 if have_all_told(place, &answers) {
                     return Ok(answers);
                 }
+                let is_damaged = |owner: &NodeId| {
+                    answers.get(owner).is_some_and(|answer| answer.doubt == Doubt::Damaged)
+                };
+                if set.iter().all(is_damaged) {
+                    let detail = format!(
+                        "cannot list partition {0}: a key range is damaged on every replica. If this \
+                         persists, `atoll repair run {0} --accept-loss` accepts what is left",
+                        place.partition
+                    );
+                    return Err(Failure::refused(ErrorCode::Corrupt, detail));
+                }
                 let detail = format!(
                     "{} of {} owners of partition {} have told what they hold; try again, or ask for fewer with -r (`atoll \
                      status` shows who is away)",
@@ -230,7 +244,8 @@ async fn ask(
     due: Due,
 ) -> Option<(NodeId, Scanned)> {
     let limit = u16::try_from(SCAN_ROWS_MAX).expect("it fits");
-    let asked = Scan { partition: place.partition.0, after: after.clone(), limit };
+    let asked =
+        Scan { partition: place.partition.0, after: after.clone(), limit, through: Bytes::new() };
     let envelope = place.envelope(&replica.cluster, due);
     let reply = match owner == replica.cluster.id {
         true => scan(replica, &envelope, &asked),
@@ -273,9 +288,9 @@ fn try_scan(
     let limit = usize::from(scan.limit).clamp(1, SCAN_ROWS_MAX);
     let now_ms = replica.clock.wall_ms();
     let prefix = partition.0.to_be_bytes();
-    let (mut found, mut looked_at, mut bytes) = (Vec::new(), 0, 0);
+    let (mut found, mut looked_at, mut bytes) = (BTreeMap::new(), 0, 0);
     let mut after = scan.after.clone();
-    let last = loop {
+    let mut last = loop {
         let behind = (!after.is_empty()).then_some(&after[..]);
         let page = replica.disk.scan(Space::Data, &prefix, behind, STEP);
         let page = page.map_err(|error| replica::stopping(&error))?;
@@ -288,11 +303,11 @@ fn try_scan(
             if !own {
                 continue;
             }
-            // a damaged one is found and mended by whoever reads the key: say something else than everybody
-            if let Ok(Record { state, .. }) = Record::decode(&row, &value) {
-                let alive = state.has_value(now_ms);
-                found.push(ScannedRow { row, alive, digest: state.digest() });
-            }
+            let listed = match Record::decode(&row, &value) {
+                Ok(Record { state, .. }) => (state.has_value(now_ms), state.digest()),
+                Err(_) => (false, ScannedRow::DAMAGED),
+            };
+            found.insert(row, listed);
         }
         if is_last {
             break Bytes::new();
@@ -301,10 +316,28 @@ fn try_scan(
             break after;
         }
     };
+    // A damaged key is listed as such, which makes the coordinator read it from the replicas.
+    let mut rest = RowRange::of_partition(partition);
+    rest.after = rest.after.max(scan.after.clone());
+    if !last.is_empty() {
+        rest.last = last.clone();
+    }
+    let quarantined = replica.quarantine.keys_of(partition, &scan.after, usize::MAX).into_iter();
+    let quarantined = quarantined.filter(|row| of_row(row) == bucket && rest.contains(row));
+    found.extend(quarantined.map(|row| (row, (false, ScannedRow::DAMAGED))));
+    let skips_damage = mutation::is_on(Mutation::ListingSkipsDamage);
+    let found = found.into_iter().map(|(row, (alive, digest))| ScannedRow { row, alive, digest });
+    let mut found: Vec<ScannedRow> =
+        found.filter(|it| !skips_damage || it.digest != ScannedRow::DAMAGED).collect();
+    if found.len() > limit {
+        found.truncate(limit);
+        last = found[limit - 1].row.clone();
+    }
+    let has_range = replica.quarantine.has_range(&rest, replica.buckets.copies(bucket));
     let doubt = match () {
-        () if !replica.doubt.keys_of(partition, &scan.after, 1).is_empty() => Doubt::Damaged,
+        () if has_range && !skips_damage => Doubt::Damaged,
         () if replica.doubt.covers_partition(partition) => Doubt::Forgetful,
         () => Doubt::No,
     };
-    Ok(Scanned { last, looked_at, doubt, rows: Scanned::tail(&found) })
+    Ok(Scanned { last, looked_at, doubt, damaged_copies: 0, rows: Scanned::tail(&found) })
 }

@@ -143,6 +143,7 @@ impl Planned<'_> {
             Some(Before { note, state, summary, bytes }) => (note, Some(summary), bytes, state),
         };
         let mut before = Size { bytes, siblings: state.siblings(), elements: state.elements() };
+        let must_read = prior.others.is_none() && self.returns_damaged_copy();
         let own = match prior.others {
             Some(others) => {
                 let joined = self.own_floor().join(state, others)?;
@@ -151,7 +152,7 @@ impl Planned<'_> {
             }
             None => Replica { state, floor: self.own_floor().held },
         };
-        if !own.knows(&prior.to_know) {
+        if must_read || !own.knows(&prior.to_know) {
             let detail = "the record was found to be damaged; others are asked for what it held";
             return Err(Failure::refused(ErrorCode::StaleView, detail)); // planned again
         }

@@ -79,12 +79,14 @@ impl Planned<'_> {
 
     /// Asks others if the own copy does not know all of this.
     async fn read_beyond(&self, to_know: &Context) -> Result<Option<Replica>, Failure> {
-        if to_know.is_empty() {
-            return Ok(None);
-        }
-        let missing = to_know.without(&self.own_context()?);
-        if missing.is_empty() || self.own_floor().held.context().covers(&missing) {
-            return Ok(None);
+        if !self.returns_damaged_copy() {
+            if to_know.is_empty() {
+                return Ok(None);
+            }
+            let missing = to_know.without(&self.own_context()?);
+            if missing.is_empty() || self.own_floor().held.context().covers(&missing) {
+                return Ok(None);
+            }
         }
         let quorum = self.read_quorum(Level::Count(1), self.quorum.sloppy())?;
         let to_know = to_know.clone();
@@ -95,6 +97,12 @@ impl Planned<'_> {
             detail: format!("nothing was changed: {}", failure.detail),
             ..failure
         })
+    }
+
+    /// Returns true if the reply would show the client a copy that may have lost data, such as a
+    /// counter that starts again from zero.
+    pub(super) fn returns_damaged_copy(&self) -> bool {
+        self.change.request.returning && self.coordinator.replica.quarantine.covers(&self.place.row)
     }
 
     fn read_quorum(&self, r: Level, sloppy: bool) -> Result<Quorum, Failure> {

@@ -215,6 +215,9 @@ impl Node {
                 })
             }
             Request::Batch(asked) => replica::batch::answer(&self.replica, caller.node, &asked),
+            Request::Scan(asked) if !asked.through.is_empty() => {
+                Answer::Now(crate::repair::ranges::answer(&self.replica, &asked))
+            }
             Request::Scan(asked) => Answer::Now(scan(&self.replica, &envelope, &asked)),
             // questions
             Request::Explain(asked) => {
@@ -311,7 +314,10 @@ impl Node {
             let all = self.view().partitions().all();
             let named = |at: &Partition| partition.is_none_or(|only| at.0 == only);
             tracing::warn!(?partition, "what is left is accepted as all there is");
-            all.filter(named).for_each(|partition| self.replica.doubt.accept(partition));
+            all.filter(named).for_each(|partition| {
+                self.replica.doubt.accept(partition);
+                self.replica.quarantine.accept(partition);
+            });
             let _ = send.send(Reply::RepairRun(self.repair.run(partition.map(Partition))));
         });
         Answer::Later(Box::pin(reply.map(|reply| reply.unwrap_or_else(|_| failed(too_late())))))

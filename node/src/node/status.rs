@@ -33,7 +33,8 @@ impl Node {
                 self.replica.doubt.partition_count(self.replica.buckets.any_strong()),
             )
             .unwrap_or(u32::MAX),
-            keys_in_doubt: self.replica.doubt.key_count() as u64,
+            keys_in_doubt: self.replica.quarantine.key_count() as u64,
+            quarantined_ranges: self.replica.quarantine.range_count() as u64,
             tombstones: tombstones.to_collect + tombstones.permanent,
             scrubbed: self.repair.scrubbed.rows(),
             scrubs: self.repair.scrubbed.scrubs(),

@@ -125,7 +125,7 @@ fn is_stray(replica: &LocalReplica, partition: Partition, row: &Bytes) -> bool {
 
 /// Rows of a partition that are not ours, by what is said of them, and such keys in doubt.
 async fn count(replica: &LocalReplica, partition: Partition) -> Result<u64, StoreError> {
-    let doubted = replica.doubt.keys_of(partition, &Bytes::new(), usize::MAX);
+    let doubted = replica.quarantine.keys_of(partition, &Bytes::new(), usize::MAX);
     let mut count = doubted.iter().filter(|row| is_stray(replica, partition, row)).count() as u64;
     let mut after = Bytes::new();
     loop {
@@ -194,12 +194,12 @@ async fn hand_over(rebalance: &Rebalance, partition: Partition) -> Result<bool, 
 
 /// Keys of which a former owner is in doubt are the owners' business.
 async fn forget_doubt(replica: &LocalReplica, partition: Partition) -> Result<(), StoreError> {
-    if replica.doubt.keys_of(partition, &Bytes::new(), 1).is_empty() {
+    if replica.quarantine.keys_of(partition, &Bytes::new(), 1).is_empty() {
         return Ok(());
     }
-    for (row, damage) in replica.doubt.keys() {
+    for (row, damage) in replica.quarantine.keys() {
         if rows::partition_of_data(&row) == Some(partition) && is_stray(replica, partition, &row) {
-            replica.doubt.key_compared(&row, damage).await?;
+            replica.quarantine.release(&row, damage).await?;
         }
     }
     Ok(())
@@ -282,7 +282,7 @@ fn forget(
         return Ok(()); // whatever it is by now goes its own way
     }
     let gone = |space| Write { space, row: row.clone(), value: None };
-    let writes = vec![gone(Space::Data), gone(Space::Digests), gone(Space::Quarantine)];
+    let writes = vec![gone(Space::Data), gone(Space::Digests)];
     drop(replica.disk.write(writes, Ack::Written));
     if let Some(strays) = replica.strays().counts.get_mut(&partition) {
         *strays = strays.saturating_sub(1).max(1); // 0 when all has been gone through

@@ -148,6 +148,9 @@ async fn copy(rebalance: Arc<Rebalance>, job: Job) {
                 return;
             }
         }
+        while rebalance.replica.quarantine.has_range_in(partition) {
+            tokio::time::sleep(PAUSE_MAX).await; // the former owner is needed for the repair
+        }
         // what was copied and then found damaged here has to come again
         let new: BTreeSet<(Bytes, u64)> =
             damaged_here(&rebalance.replica, partition).difference(&known).cloned().collect();
@@ -173,11 +176,11 @@ async fn copy(rebalance: Arc<Rebalance>, job: Job) {
 
 /// The damaged records of a partition on this node, and which damage it was.
 fn damaged_here(replica: &LocalReplica, partition: Partition) -> BTreeSet<(Bytes, u64)> {
-    if replica.doubt.key_count() == 0 {
+    if replica.quarantine.key_count() == 0 {
         return BTreeSet::new();
     }
     let is_of = |row: &Bytes| rows::partition_of_data(row) == Some(partition);
-    replica.doubt.keys().into_iter().filter(|(row, _)| is_of(row)).collect()
+    replica.quarantine.keys().into_iter().filter(|(row, _)| is_of(row)).collect()
 }
 
 /// Copies what is open from one source, however long that takes. False if it is not wanted any more.

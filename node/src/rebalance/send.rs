@@ -23,7 +23,7 @@ use crate::{
         strong::{is_strong, moves},
     },
     request::failed,
-    storage::{Space, StoreError, rows},
+    storage::{Space, StoreError, guard::RowRange, rows},
 };
 
 /// Bytes of a page, unless a single row has more; while clients are served, fewer, because a page is made in one go.
@@ -102,7 +102,12 @@ fn may_send(replica: &LocalReplica, peer: NodeId, asked: &Copy) -> Result<(), Fa
         let failure = Failure::refused(ErrorCode::Corrupt, detail);
         return Err(Failure { retry_after_ms: 1000, ..failure });
     }
-    if replica.doubt.covers_partition(partition) {
+    // Only a range that affects a bucket which the peer will store holds up the copy.
+    let (rows, copies) = (RowRange::of_partition(partition), view.owners(partition).from_n(peer));
+    if replica.doubt.covers_partition(partition)
+        || replica.quarantine.has_range(&rows, copies.unwrap_or(0))
+        || replica.quarantine.has_unverified_digests(&rows)
+    {
         let detail =
             format!("{} may have lost some of partition {partition} itself", replica.cluster.id);
         let failure = Failure::refused(ErrorCode::Corrupt, detail);
@@ -163,7 +168,7 @@ impl Page {
         }
         self.bytes += bytes;
         self.largest = self.largest.max(bytes);
-        let in_doubt = replica.doubt.covers_key(&row);
+        let in_doubt = replica.quarantine.covers(&row);
         self.rows.push(DumpedRow { row, key: Bytes::new(), hint_for: None, in_doubt, state });
         Ok(())
     }
@@ -204,7 +209,8 @@ fn gather(rebalance: &Rebalance, peer: NodeId, asked: &Copy) -> Result<Page, Sto
         false => asked.after.clone(),
     };
     if first > last {
-        let in_doubt = rebalance.replica.doubt.keys_of(partition, &asked.after, DUMP_ROWS_MAX + 1);
+        let in_doubt =
+            rebalance.replica.quarantine.keys_of(partition, &asked.after, DUMP_ROWS_MAX + 1);
         for row in in_doubt.into_iter().filter(is_wanted) {
             let value = rebalance.replica.disk.get(Space::Data, &row)?;
             page.add(&rebalance.replica, row, value)?;
@@ -228,7 +234,7 @@ fn gather(rebalance: &Rebalance, peer: NodeId, asked: &Copy) -> Result<Page, Sto
                 replica::set_aside(&rebalance.replica, row, Bytes::new())?;
             }
         }
-        let in_doubt = rebalance.replica.doubt.keys_of(partition, &after, DUMP_ROWS_MAX + 1);
+        let in_doubt = rebalance.replica.quarantine.keys_of(partition, &after, DUMP_ROWS_MAX + 1);
         let mut all: BTreeMap<Bytes, Option<Bytes>> =
             in_doubt.into_iter().filter(in_reach).map(|row| (row, None)).collect();
         let found = found.into_iter().filter(|(row, _)| in_reach(row));

@@ -26,9 +26,10 @@ use crate::{
     replica::{
         LocalReplica, buckets, stopping,
         trees::{LEVEL_MAX, TreeName},
+        verifying,
     },
     request::failed,
-    storage::rows,
+    storage::{guard::RowRange, rows},
 };
 
 /// Answers one question of a comparison.
@@ -69,7 +70,13 @@ fn answer_roots(
     let ours = Tree::over(trees.roots(peer).into_iter());
     let (level, tail) = asked.roots.split_first().ok_or_else(malformed)?;
     let places = Places::decode(&asked.roots.slice_ref(tail)).map_err(|_| malformed())?;
-    let hidden = trees_with_hidden(&repair.replica, places.width)?;
+    let mut hidden = trees_with_hidden(&repair.replica, places.width)?;
+    // A tree that may not match its records is never reported as equal.
+    let is_unverified = |rows| repair.replica.quarantine.has_unverified_digests(&rows);
+    if is_unverified(RowRange::ALL) {
+        hidden
+            .extend(shared.iter().filter(|it| is_unverified(RowRange::of_partition(it.partition))));
+    }
     let mut answer = Differing::default();
     let mut equal = Vec::new();
     for theirs in &places.places {
@@ -151,11 +158,11 @@ fn answer_entries(replica: &LocalReplica, peer: NodeId, asked: &Entries) -> Resu
 /// Keys of a tree that are in doubt here and of which nothing is held, so that no tree has them. They are named to
 /// whoever asks with the full width only, as those do who may have forgotten something: others have what they have.
 fn hidden(replica: &LocalReplica, name: TreeName, width: Width) -> Result<Vec<Bytes>, Failure> {
-    if width == Width::Short || replica.doubt.key_count() == 0 {
+    if width == Width::Short || replica.quarantine.key_count() == 0 {
         return Ok(Vec::new());
     }
     let mut hidden = Vec::new();
-    for row in replica.doubt.keys_of(name.partition, &Bytes::new(), usize::MAX) {
+    for row in replica.quarantine.keys_of(name.partition, &Bytes::new(), usize::MAX) {
         if replica.buckets.copies(buckets::of_row(&row)) != name.n {
             continue;
         }
@@ -175,7 +182,7 @@ fn trees_with_hidden(replica: &LocalReplica, width: Width) -> Result<BTreeSet<Tr
         Some(TreeName { partition: rows::partition_of_data(row)?, n })
     };
     let in_doubt: BTreeSet<TreeName> =
-        replica.doubt.keys().iter().filter_map(|(row, _)| name(row)).collect();
+        replica.quarantine.keys().iter().filter_map(|(row, _)| name(row)).collect();
     let mut found = BTreeSet::new();
     for name in in_doubt {
         if !hidden(replica, name, width)?.is_empty() {
@@ -194,6 +201,9 @@ fn tree(replica: &LocalReplica, peer: NodeId, partition: u16, n: u8) -> Result<T
             replica.cluster.id
         );
         return Err(Failure::refused(ErrorCode::StaleView, detail));
+    }
+    if replica.quarantine.has_unverified_digests(&RowRange::of_partition(name.partition)) {
+        return Err(verifying(&replica.cluster));
     }
     Ok(name)
 }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use crate::{
     replica::{self, LocalReplica},
     request::failed,
-    storage::{Space, StoreError, record::Record, rows},
+    storage::{Space, StoreError, guard::RowRange, record::Record, rows},
 };
 
 /// Bytes of a page, unless a single row has more.
@@ -67,7 +67,7 @@ impl Page {
                 .then(|| rows::target_of_hint(&row))
                 .flatten()
                 .map(|at| at.0),
-            in_doubt: replica.doubt.covers(&data_row),
+            in_doubt: replica.doubt.covers(&data_row) || replica.quarantine.covers(&data_row),
             row,
             state,
         });
@@ -80,19 +80,26 @@ fn records(
     partition: Partition,
     after: &Bytes,
 ) -> Result<Page, StoreError> {
-    let prefix = partition.0.to_be_bytes();
+    let (prefix, whole) = (partition.0.to_be_bytes(), RowRange::of_partition(partition));
     let mut page = Page::default();
     let mut after = after.clone();
     while !page.full {
         let found = replica.disk.scan(Space::Data, &prefix, behind(&after), STEP)?;
         let last = found.last().map(|(row, _)| row.clone()).filter(|_| found.len() == STEP);
         let mut both: BTreeMap<Bytes, Option<Bytes>> = replica
-            .doubt
+            .quarantine
             .keys_of(partition, &after, DUMP_ROWS_MAX + 1)
             .into_iter()
             .filter(|row| last.as_ref().is_none_or(|last| row <= last))
             .map(|row| (row, None))
             .collect();
+        // A quarantined range appears as a damaged row at its end.
+        let rest =
+            RowRange { after: after.clone(), last: last.clone().unwrap_or(whole.last.clone()) };
+        let ranges = replica.quarantine.overlapping(&whole).into_iter();
+        let ranges = ranges.filter(|range| range.loss.copies().is_some());
+        let ends = ranges.map(|range| range.rows.last.min(whole.last.clone()));
+        both.extend(ends.filter(|end| rest.contains(end)).map(|end| (end, None)));
         both.extend(found.into_iter().map(|(row, value)| (row, Some(value))));
         for (row, value) in both {
             page.add(replica, row.clone(), row, value.as_ref());

@@ -212,8 +212,15 @@ impl<'a> Exchange<'a> {
             shared.iter().all(|tree| self.equal.contains(tree))
         };
         let doubted = partitions.iter().filter(|partition| self.doubted.contains(partition));
-        let ends = doubted
-            .filter(|partition| is_equal(partition))
+        let recovered: Vec<Partition> = doubted.copied().filter(|it| is_equal(it)).collect();
+        if !recovered.is_empty() {
+            let inherited = super::ranges::inherit(&self.repair.replica, self.peer, &recovered);
+            if !inherited.await.map_err(failed)? {
+                return Err(Broken("the peer did not report its quarantined ranges".into()));
+            }
+        }
+        let ends = recovered
+            .iter()
             .map(|partition| self.repair.replica.doubt.compared(*partition, self.peer, at));
         for ended in join_all(ends).await {
             ended.map_err(|error| Broken(error.to_string()))?;

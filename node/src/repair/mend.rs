@@ -197,7 +197,7 @@ impl Exchange<'_> {
         if !self.doubted.contains(&partition) {
             return Outcome::Later;
         }
-        match self.repair.replica.doubt.doubt_key(row) {
+        match self.repair.replica.quarantine.try_add(row) {
             true => Outcome::WasInFlight, // on stable storage with all the others
             false => Outcome::Later,
         }

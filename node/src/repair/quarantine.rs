@@ -7,7 +7,7 @@
 //! Doubt may end only when
 //! - **every** other owner has answered: the one left out may alone have what was lost here;
 //! - **one of them at least is not in doubt** itself: when all are, nobody knows what the key was, and saying "not found"
-//!   would be a guess. Then the doubt stays, reads fail with the reason, and somebody has to decide ([`crate::replica::doubt::Doubt::accept`]);
+//!   would be a guess. Then the doubt stays, reads fail with the reason, and somebody has to decide ([`crate::replica::quarantine::Quarantine::accept`]);
 //! - the question was put **later than the last write could end** that had counted this owner's lost copy: its other copies
 //!   may have been on their way until then. So the data are back at once, and the doubt goes after a minute.
 
@@ -34,13 +34,13 @@ use crate::{
 const AT_ONCE: usize = 4;
 
 /// How long one question may take.
-const PATIENCE: Duration = Duration::from_secs(4);
+pub(super) const PATIENCE: Duration = Duration::from_secs(4);
 
 /// How long to wait after the first attempt that did not end the doubt; twice as long each time.
-const PAUSE: Duration = Duration::from_secs(1);
+pub(super) const PAUSE: Duration = Duration::from_secs(1);
 
 /// The longest wait.
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+pub(super) const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// A key in doubt.
 struct Pending {
@@ -54,7 +54,7 @@ struct Pending {
 
 /// What came of asking the other owners.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Compared {
+pub(super) enum Compared {
     /// With all of them, and what they have is here on stable storage.
     WithAll,
     /// With all of them, and none is sure of what it says.
@@ -67,18 +67,18 @@ enum Compared {
 pub(crate) async fn watch(replica: Arc<LocalReplica>) {
     let mut pending: BTreeMap<Bytes, Pending> = BTreeMap::new();
     loop {
-        let added = replica.doubt.added.notified();
+        let added = replica.quarantine.added.notified();
         let came_up = replica.cluster.failure_detector.came_up.notified();
         tokio::pin!(added, came_up);
         added.as_mut().enable();
         came_up.as_mut().enable(); // before looking, or a change in between would be missed
         let now = replica.clock.now();
         for (row, key) in &mut pending {
-            if replica.doubt.is_accepted(row) {
+            if replica.quarantine.is_accepted(row) {
                 key.again_at = key.again_at.min(now + key.pause.min(PAUSE));
             }
         }
-        learn(&mut pending, replica.doubt.keys(), now);
+        learn(&mut pending, replica.quarantine.keys(), now);
         let due: Vec<Bytes> = pending
             .iter()
             .filter(|(_, key)| key.again_at <= now)
@@ -123,7 +123,10 @@ async fn compare_all(
             && let Some(row) = due.next()
         {
             let asked_at = replica.clock.now();
-            asking.push(async move { (compare(replica, &row).await, row, asked_at) });
+            asking.push(async move {
+                let compared = compare(replica, &row, replica.quarantine.is_accepted(&row)).await;
+                (compared, row, asked_at)
+            });
         }
         let Some((compared, row, asked_at)) = asking.next().await else { return Ok(()) };
         let Some(key) = pending.get_mut(&row) else { continue };
@@ -131,11 +134,11 @@ async fn compare_all(
         let compared = compared?;
         match compared {
             Compared::WithAll if asked_at >= late_enough => {
-                replica.doubt.key_compared(&row, key.damage).await?;
+                replica.quarantine.release(&row, key.damage).await?;
                 tracing::info!(row = %row.escape_ascii(), "a damaged record is whole again");
             }
-            Compared::AllInDoubt if replica.doubt.is_accepted(&row) => {
-                replica.doubt.key_compared(&row, key.damage).await?;
+            Compared::AllInDoubt if replica.quarantine.is_accepted(&row) => {
+                replica.quarantine.release(&row, key.damage).await?;
                 tracing::warn!(row = %row.escape_ascii(), "what is left of a key is accepted");
             }
             Compared::WithAll => key.again_at = late_enough,
@@ -160,8 +163,13 @@ enum Answer {
     Silent,
 }
 
-/// Asks all other owners for a key and joins what they have.
-async fn compare(replica: &Arc<LocalReplica>, row: &Bytes) -> Result<Compared, StoreError> {
+/// Asks all other owners for a key and joins what they have. With `is_accepted`, it also keeps
+/// what only owners in doubt have.
+pub(super) async fn compare(
+    replica: &Arc<LocalReplica>,
+    row: &Bytes,
+    is_accepted: bool,
+) -> Result<Compared, StoreError> {
     let (Some((bucket, key)), Some(partition)) =
         (rows::bucket_and_key(row), rows::partition_of_data(row))
     else {
@@ -197,7 +205,7 @@ async fn compare(replica: &Arc<LocalReplica>, row: &Bytes) -> Result<Compared, S
     }
     // What only owners in doubt have stays with them for now. With it here, our trees would be equal to those of an owner
     // that has lost its memory and compares with us: it would end its doubt without ever hearing of this key.
-    let may_keep = any_sure || replica.doubt.is_accepted(row);
+    let may_keep = any_sure || is_accepted;
     if let Some(joined) = joined
         && !(joined.state.is_unknown() && joined.floor.is_none())
         && may_keep

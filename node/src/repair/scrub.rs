@@ -25,11 +25,14 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use crate::{
     repair::Repair,
     replica::{self, LocalReplica, Own},
-    storage::{Space, StoreError, meta, record::Record, rows},
+    storage::{Space, Store as _, StoreError, meta, record::Record, rows},
 };
 
 /// Rows read at once. Few, because each may hold as many bytes as a key may have, and the node does nothing else meanwhile.
 const STEP: usize = 16;
+
+/// Bytes of the store's files that each step verifies, in addition to twice the bytes of its rows.
+const VERIFY_BYTES_MIN: u64 = 64 << 10;
 
 /// The share of time that reading may take: one part in so many.
 const SHARE: u32 = 20;
@@ -146,11 +149,18 @@ fn pause_after(step: Duration, period: Duration, rows: u64) -> Duration {
 fn step(replica: &LocalReplica, position: &mut Position) -> Result<bool, StoreError> {
     let read = match position.space {
         Space::Hints => read_hints(replica, &position.after)?,
-        Space::Data | Space::Meta | Space::Digests | Space::Quarantine => {
+        Space::Data | Space::Meta | Space::Digests | Space::Quarantine | Space::Mirror => {
             read_records(replica, &position.after)?
         }
     };
     position.rows += read.rows;
+    // Indexes, redundant copies and shadowed rows are reached only by checking the files.
+    let guard = replica.disk.guard();
+    let mut verified = guard.verify(VERIFY_BYTES_MIN + 2 * read.bytes).map(drop);
+    if read.last.is_none() && position.space == Space::Hints {
+        verified = verified.and_then(|()| guard.check_metadata());
+    }
+    verified.inspect_err(|error| replica.disk.give_up(error.clone()))?;
     match (read.last, position.space) {
         (Some(last), _) => {
             position.after = last;
@@ -167,6 +177,7 @@ fn step(replica: &LocalReplica, position: &mut Position) -> Result<bool, StoreEr
 /// What was read in a step.
 struct Step {
     rows: u64,
+    bytes: u64,
     /// The last row; none = there is no more.
     last: Option<Bytes>,
 }
@@ -190,15 +201,15 @@ fn read_records(replica: &LocalReplica, after: &Bytes) -> Result<Step, StoreErro
         }
     }
     for (row, _) in said.iter().filter(|(row, _)| in_reach(row)) {
-        let missing = records.binary_search_by(|(record, _)| record.cmp(row)).is_err();
-        if missing
-            && replica.disk.get(Space::Data, row)?.is_none()
-            && replica.disk.get(Space::Digests, row)?.is_some()
-        {
-            replica::set_aside(replica, row, Bytes::new())?; // it was written, and it is gone
+        if records.binary_search_by(|(record, _)| record.cmp(row)).is_err() {
+            replica::read(replica, row)?; // sets it aside if it was written and is gone
         }
     }
-    Ok(Step { rows, last })
+    Ok(Step { rows, bytes: bytes_of(&records), last })
+}
+
+fn bytes_of(page: &[(Bytes, Bytes)]) -> u64 {
+    page.iter().map(|(row, value)| (row.len() + value.len()) as u64).sum()
 }
 
 /// What is said of a record is said anew if it does not fit: comparisons would find a difference where there is none, or
@@ -210,6 +221,7 @@ fn check_said(
     record: &Record,
 ) -> Result<(), StoreError> {
     let trees = &replica.trees;
+    replica::quarantine::verify(replica, row)?; // the record may be the stale one
     let said = trees.summary(row)?;
     let right = record.summary();
     let is_current = || replica.disk.get(Space::Data, row).map(|now| now.as_ref() == Some(value));
@@ -233,7 +245,7 @@ fn read_hints(replica: &LocalReplica, after: &Bytes) -> Result<Step, StoreError>
         }
     }
     let last = hints.last().filter(|_| hints.len() == STEP).map(|(row, _)| row.clone());
-    Ok(Step { rows: hints.len() as u64, last })
+    Ok(Step { rows: hints.len() as u64, bytes: bytes_of(&hints), last })
 }
 
 #[cfg(test)]

@@ -60,7 +60,7 @@ impl KeyFloor {
         let Some(shard) = shard_of(replica, row) else { return KeyFloor::default() };
         let mut floor = KeyFloor::default();
         if let Some(held) = tables.held.get(&shard) {
-            match replica.doubt.covers_key(row) && !mutation::is_on(Mutation::DamagedIsCollected) {
+            match replica.quarantine.covers(row) && !mutation::is_on(Mutation::DamagedIsCollected) {
                 true => floor.awaited = held.clone(),
                 false => floor.held = held.clone(),
             }
@@ -142,19 +142,17 @@ impl Floors {
         }
     }
 
-    /// A record was damaged. If its key cannot be remembered, `untracked` is its partition, whose floors then hold no longer.
-    pub(crate) fn note_damage(&self, untracked: Option<Partition>) {
+    /// Notes that a record was damaged, which ends this node's part in a collection round.
+    pub(crate) fn note_damage(&self) {
         self.tables.lock().damages += 1;
-        if let Some(partition) = untracked {
-            self.drop_where(|shard| shard.partition == partition);
-        }
     }
 
     /// As [`atoll_wire::Collected::continuity`].
     pub(crate) fn continuity(&self, replica: &LocalReplica) -> u64 {
         let life =
             replica.lifecycle.start_id() ^ (u64::from(replica.lifecycle.incarnation()) << 16);
-        life.wrapping_add(self.tables.lock().damages)
+        let damages = self.tables.lock().damages;
+        life.wrapping_add(damages + self.disk.guard().damage_count())
     }
 
     /// The floors of these partitions.

@@ -47,6 +47,8 @@ pub(crate) struct Hints {
     held: Mutex<BTreeMap<NodeId, Held>>,
     refused: AtomicU64,
     pub(crate) added: Notify,
+    /// The store's damage count when the hints were first counted.
+    pub(crate) counted_at: u64,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -58,10 +60,19 @@ struct Held {
 impl Hints {
     /// Counts what is there.
     pub(crate) fn open(disk: Arc<Disk>, limits: HintLimits) -> Result<Self, StoreError> {
+        let counted_at = disk.guard().damage_count();
+        let (held, refused, added) = (Mutex::default(), AtomicU64::new(0), Notify::new());
+        let hints = Hints { disk, limits, held, refused, added, counted_at };
+        hints.recount()?;
+        Ok(hints)
+    }
+
+    /// Counts the stored hints. Damage can remove hints, or bring back ones that were delivered.
+    pub(crate) fn recount(&self) -> Result<(), StoreError> {
         let mut held: BTreeMap<NodeId, Held> = BTreeMap::new();
         let mut after: Option<Bytes> = None;
         loop {
-            let page = disk.scan(Space::Hints, &[], after.as_deref(), PAGE)?;
+            let page = self.disk.scan_queued(Space::Hints, &[], after.as_deref(), PAGE)?;
             let Some((last, _)) = page.last() else { break };
             after = Some(last.clone());
             for (row, value) in &page {
@@ -72,8 +83,9 @@ impl Hints {
                 held.bytes += value.len() as u64;
             }
         }
-        let (held, refused, added) = (Mutex::new(held), AtomicU64::new(0), Notify::new());
-        Ok(Hints { disk, limits, held, refused, added })
+        *self.held.lock() = held;
+        self.added.notify_waiters();
+        Ok(())
     }
 
     /// What is kept of a key for one owner.

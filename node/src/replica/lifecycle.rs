@@ -141,7 +141,8 @@ impl Lifecycle {
             true => 0,
             false => self.cluster.view().last_changed(partition).0,
         };
-        let unclean_starts = self.began.unclean_starts;
+        // Damage can bring back an older note, just as a crash can.
+        let unclean_starts = self.began.unclean_starts + self.disk.guard().damage_count();
         Standing { actor: self.life().actor, unclean_starts, role_changes }
     }
 

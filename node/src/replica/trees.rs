@@ -180,6 +180,17 @@ impl Trees {
         Ok(())
     }
 
+    /// Rebuilds the trees of a partition from its digests, if this node owns it.
+    pub(crate) fn rebuild(&self, partition: Partition) -> Result<(), StoreError> {
+        let owned = self.state.lock().owned[partition.index()].as_ref().map(|owned| owned.n);
+        let Some(n) = owned else { return Ok(()) };
+        let rebuilt = self.made_at_once(partition, Owned { n, trees: BTreeMap::new() })?;
+        let mut state = self.state.lock();
+        state.owned[partition.index()] = Some(rebuilt);
+        state.making.take_if(|(name, ..)| name.partition == partition);
+        Ok(())
+    }
+
     /// The trees of what lies on the disk.
     fn made_at_once(&self, partition: Partition, mut owned: Owned) -> Result<Owned, StoreError> {
         let mut rows = Vec::new();

@@ -57,9 +57,10 @@ impl Recovery {
         let engine = EngineStore::open(&directory.store())
             .map_err(|source| RunError::Engine { store: directory.store(), source })?;
         let store: Arc<dyn Store> = Arc::new(engine);
-        let view = stored_view(&*store).map_err(RunError::from)?.ok_or(CannotRecover::NoView)?;
         let mark = directory.mark().map_err(RunError::from)?;
         let (disk, writer) = Disk::on_thread(store, Some(mark)).map_err(RunError::from)?;
+        let view =
+            stored_view(disk.guard()).map_err(RunError::from)?.ok_or(CannotRecover::NoView)?;
         Ok(Recovery { config, cluster, view, disk, writer, _directory: directory })
     }
 

@@ -67,6 +67,10 @@ impl CausalCache {
         }
     }
 
+    pub(super) fn clear(&self) {
+        self.0.clear();
+    }
+
     pub(super) fn forget(&self, row: &[u8]) {
         self.0.remove(row);
     }

@@ -32,6 +32,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use super::{
     Room, Snapshot, Space, Store, StoreError, Write,
     causal_cache::{CausalCache, Outline},
+    guard::GuardedStore,
     mark::{self, DurableMark},
     meta, rows,
 };
@@ -70,7 +71,7 @@ pub struct Disk {
 }
 
 struct Shared {
-    store: Arc<dyn Store>,
+    store: GuardedStore,
     /// Rows that shall go with the next commit, whenever there is one.
     riders: Mutex<BTreeMap<Bytes, Write>>,
     /// What is queued and not yet applied: reads look here first.
@@ -206,6 +207,7 @@ impl Disk {
         store: Arc<dyn Store>,
         mark: Option<DurableMark>,
     ) -> Result<(Self, mpsc::UnboundedReceiver<Queued>), StoreError> {
+        let store = GuardedStore::open(store)?;
         let found = match store.get(Space::Meta, rows::SEQUENCE)? {
             Some(value) => meta::open_commit(rows::SEQUENCE, &value)?,
             None => Commit::default(),
@@ -309,6 +311,16 @@ impl Disk {
     pub fn digest(&self, row: &[u8]) -> Option<Digest> {
         scope_of(Space::Data, row).assert_held();
         self.outlines.digest(row)
+    }
+
+    /// Empties the cache of outlines, because records may have changed without being written.
+    pub(crate) fn forget_outlines(&self) {
+        self.outlines.clear();
+    }
+
+    /// Returns the store's record of damage.
+    pub fn guard(&self) -> &GuardedStore {
+        &self.shared.store
     }
 
     /// Keeps the outline of a record that has just been queued or read. The next write to it takes it away.
@@ -539,7 +551,7 @@ fn scope_of(space: Space, row: &[u8]) -> Scope {
         Space::Data | Space::Digests | Space::Quarantine => rows::partition_of_data(row),
         Space::Hints => rows::partition_of_hint(row),
         Space::Meta if row.starts_with(rows::LEASE) => rows::partition_of_lease(row),
-        Space::Meta => return Scope::Shared,
+        Space::Meta | Space::Mirror => return Scope::Shared,
     };
     partition.map_or(Scope::Node, Scope::Partition)
 }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! DATA/identity       TOML: format number, cluster, node, and the place where the directory lies
+//! DATA/identity.copy  the same; each has a checksum, and a damaged one is restored from the other
 //! DATA/unsettled      from the moment an empty directory is taken until it has an identity
 //! DATA/lock           held by the process that uses the directory
 //! DATA/durable-mark   the last commit that was fsynced, kept outside the engine's journal; see `mark`
@@ -197,7 +198,7 @@ impl Directory {
     /// # Errors
     /// [`DirectoryError::Format`].
     pub fn check_format(path: &Path) -> Result<(), DirectoryError> {
-        let identity = small_file::read_text(&path.join("identity"), SETTINGS_BYTES_MAX).ok();
+        let identity = read_identity(path).ok();
         let identity = identity.and_then(|text| text.parse::<toml::Table>().ok());
         let is_fjall = ["store/version", "store/keyspaces"].iter().any(|it| path.join(it).exists());
         let found = match identity.and_then(|table| table.get("format")?.as_integer()) {
@@ -234,7 +235,7 @@ impl Directory {
         let known = identity.exists(); // not before: whoever had the lock may have written it
         let ours = OnDisk { format: FORMAT, cluster, node, place: Place::of(path).map_err(io)? };
         let before = if known {
-            let text = small_file::read_text(&identity, SETTINGS_BYTES_MAX).map_err(io)?;
+            let text = read_identity(path).map_err(io)?;
             let found = check(path, &text, &ours)?;
             match is_empty(&path.join("store")) {
                 _ if !found.place.is(&ours.place) => Before::Elsewhere(found.place),
@@ -311,8 +312,11 @@ impl Directory {
     pub fn settle(&self) -> Result<(), DirectoryError> {
         let identity = self.path.join("identity");
         let io = |source| DirectoryError::Io { path: identity.clone(), source };
-        if !matches!(self.before, Before::Whole) {
-            write_durably(&identity, &self.ours).map_err(io)?;
+        for name in IDENTITY_FILES {
+            let file = self.path.join(name);
+            if !matches!(self.before, Before::Whole) || read_verified(&file).is_none() {
+                write_durably(&file, &self.ours).map_err(io)?;
+            }
         }
         for note in [UNSETTLED, RESTORING] {
             match fs::remove_file(self.path.join(note)) {
@@ -362,8 +366,9 @@ const UNSETTLED: &str = "unsettled";
 const RESTORING: &str = "restoring";
 
 /// What may lie in a directory without an identity; anything else is somebody's. See [`set_aside`] for the last.
-const OURS: [&str; 10] = [
+const OURS: [&str; 11] = [
     "lock",
+    "identity.copy",
     "identity.new",
     "durable-mark",
     "store",
@@ -431,9 +436,33 @@ fn check(path: &Path, text: &str, ours: &OnDisk) -> Result<OnDisk, DirectoryErro
     Ok(found)
 }
 
+/// The two copies of the identity, in the order in which they are written. The presence of
+/// `identity` is what marks the directory as settled.
+const IDENTITY_FILES: [&str; 2] = ["identity.copy", "identity"];
+
+/// Returns the text of the first identity file whose checksum is valid. If neither is, returns
+/// that of `identity`, which may be of a format without checksums.
+fn read_identity(directory: &Path) -> io::Result<String> {
+    let identity = directory.join("identity");
+    let copy = || read_verified(&directory.join("identity.copy")).filter(|_| identity.exists());
+    match read_verified(&identity).or_else(copy) {
+        Some(text) => Ok(text),
+        None => small_file::read_text(&identity, SETTINGS_BYTES_MAX),
+    }
+}
+
+fn read_verified(file: &Path) -> Option<String> {
+    let text = small_file::read_text(file, SETTINGS_BYTES_MAX).ok()?;
+    (with_checksum(text.split_once('\n')?.1) == text).then_some(text)
+}
+
+fn with_checksum(text: &str) -> String {
+    format!("# checksum {:016x}\n{text}", xxhash_rust::xxh3::xxh3_64(text.as_bytes()))
+}
+
 /// The file appears whole or not at all, and is still there after a power loss.
 fn write_durably(path: &Path, content: &OnDisk) -> io::Result<()> {
-    let text = toml::to_string(content).expect("plain data");
+    let text = with_checksum(&toml::to_string(content).expect("plain data"));
     let next = path.with_extension("new");
     let mut file = File::create(&next)?;
     file.write_all(text.as_bytes())?;

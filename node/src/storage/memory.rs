@@ -16,7 +16,7 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{Room, Snapshot, Space, Store, StoreError, Write};
+use super::{Damage, Page, ReadError, Room, Snapshot, Space, Store, StoreError, Write};
 
 /// Rows in memory, and which of them a crash would spare.
 #[derive(Default)]
@@ -33,6 +33,9 @@ struct State {
     /// How to take back the newest synced batches, oldest first; at most [`TAIL_MAX`].
     tail: VecDeque<Undo>,
     room: Option<Room>,
+    /// Unresolved damage; see [`MemoryStore::lose_rows`].
+    damage: Vec<Damage>,
+    losses: u64,
 }
 
 type Name = (Space, Bytes);
@@ -140,6 +143,29 @@ impl MemoryStore {
         state.visible.insert(name, bytes);
         true
     }
+
+    /// Loses the rows of a space from `first` to `last` inclusive (`None` is the end of the space)
+    /// and reports that as damage, as the engine does for a corrupt block. With `older`, the rows
+    /// revert to their values in that copy of the store.
+    pub fn lose_rows(&self, space: Space, first: &[u8], last: Option<&[u8]>, older: Option<&Self>) {
+        let name = |row: &[u8]| Bytes::from([&[space as u8], row].concat());
+        let older = older.map(|older| older.synced(space)).unwrap_or_default();
+        let state = &mut *self.state.lock();
+        state.losses += 1;
+        let damage = Damage {
+            id: state.losses,
+            first: name(first),
+            last: Some(name(last.unwrap_or(&[0xff; 34]))),
+            cause: "rows were lost on command".into(),
+        };
+        let older = older.into_iter().filter(|(row, _)| damage.covers(space, row));
+        let older: Rows = older.map(|(row, value)| ((space, row), value)).collect();
+        for rows in [&mut state.visible, &mut state.synced] {
+            rows.retain(|(at, row), _| !damage.covers(*at, row));
+            rows.extend(older.clone());
+        }
+        state.damage.push(damage);
+    }
 }
 
 impl Store for MemoryStore {
@@ -167,6 +193,34 @@ impl Store for MemoryStore {
             .take(limit)
             .map(|((_, row), value)| (row.clone(), value.clone()))
             .collect())
+    }
+
+    fn read(&self, space: Space, row: &[u8]) -> Result<Option<Bytes>, ReadError> {
+        match Store::damage(self).into_iter().find(|damage| damage.covers(space, row)) {
+            Some(damage) => Err(ReadError::Damaged(damage)),
+            None => Ok(self.get(space, row)?),
+        }
+    }
+
+    fn read_page(
+        &self,
+        space: Space,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<Page, StoreError> {
+        let mut damage = Store::damage(self);
+        damage.retain(|damage| damage.range_in(space).is_some());
+        Ok(Page { rows: self.scan(space, prefix, after, limit)?, damage })
+    }
+
+    fn damage(&self) -> Vec<Damage> {
+        self.state.lock().damage.clone()
+    }
+
+    fn resolve_damage(&self, ids: &[u64]) -> Result<(), StoreError> {
+        self.state.lock().damage.retain(|damage| !ids.contains(&damage.id));
+        Ok(())
     }
 
     fn apply(&self, writes: &[Write]) -> Result<(), StoreError> {

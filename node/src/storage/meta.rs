@@ -9,8 +9,8 @@
 //! ```
 //!
 //! A lease that reads too low gives counters a second time, and the second write under a dot is dropped without a word. So
-//! these rows are verified as records are, and a damaged one ends the start: nobody else has a copy, and a node that
-//! cannot read them has to come back as a new incarnation.
+//! these rows are verified as records are. [`super::guard`] keeps a second copy of each and repairs
+//! a damaged row before the node reads it.
 
 use atoll_wire::Commit;
 use bytes::{BufMut as _, Bytes, BytesMut};
@@ -30,12 +30,11 @@ pub fn write(row: Bytes, value: &[u8]) -> Write {
 /// Takes the checksum off, if it is right.
 ///
 /// # Errors
-/// It is not: the node cannot go on with this directory.
+/// The checksum is invalid.
 pub fn open(row: &[u8], sealed: &Bytes) -> Result<Bytes, StoreError> {
     let damaged = || {
         StoreError(format!(
-            "the row {} is damaged and no other node has it: move `store` in the data directory away and start the node \
-             again; it then comes back as a new incarnation and gets its data from the other owners",
+            "the metadata row {} has an invalid checksum; restart the node to repair it",
             row.escape_ascii()
         ))
     };

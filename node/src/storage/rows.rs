@@ -167,14 +167,41 @@ pub fn retired(id: BucketId) -> Bytes {
     [RETIRED, &id.0].concat().into()
 }
 
+/// Returns the row that records a quarantined range.
+pub fn range(id: u64) -> Bytes {
+    [RANGE, &id.to_be_bytes()].concat().into()
+}
+
+/// Returns the ID in the name of such a row.
+pub fn id_of_range(row: &[u8]) -> Option<u64> {
+    Some(u64::from_be_bytes(row.strip_prefix(RANGE)?.try_into().ok()?))
+}
+
+/// Returns the row that records that the key of a data row is quarantined.
+pub fn quarantined(data_row: &[u8]) -> Bytes {
+    [QUARANTINED, data_row].concat().into()
+}
+
 /// Whether a row of the node's own is true of any life of it, and so belongs into a backup: buckets and who may use them, the ring, floors, what is
 /// doubted. Which dots it has given out, how it has voted and what it remembers of others is true of one life
 /// only, and a restored node begins another.
 pub fn is_of_any_life(row: &[u8]) -> bool {
-    [BUCKET, RETIRED, PASSED, DOUBT, FLOOR].iter().any(|begin| row.starts_with(begin))
+    [BUCKET, RETIRED, PASSED, DOUBT, FLOOR, RANGE, QUARANTINED]
+        .iter()
+        .any(|begin| row.starts_with(begin))
         || [VIEW, ACCESS, REVISION_FLOOR].contains(&row)
 }
 
+/// The prefix of the rows that record quarantined ranges.
+pub const RANGE: &[u8] = b"range/";
+/// The prefix of the rows that record quarantined keys.
+pub const QUARANTINED: &[u8] = b"quarantined/";
+/// The prefix of the rows that hold unprocessed damage reports.
+pub const DAMAGE: &[u8] = b"damage/";
+/// How often damage has been processed; absent means 0.
+pub const DAMAGE_COUNT: &[u8] = b"damage-count";
+/// Present if the next start must assume a loss of memory; holds the reason.
+pub const METADATA_LOST: &[u8] = b"metadata-lost";
 /// What the names of all floors begin with.
 pub const FLOOR: &[u8] = b"floor/";
 /// What the names of all leases begin with.

@@ -533,6 +533,7 @@ pub(super) fn ask(
                         Some(state) => Vote::Promised(Some(Kept(state))),
                         None => Vote::Refused(Outcome::Corrupt),
                     },
+                    (None, Doubt::Damaged) => Vote::Refused(Outcome::Corrupt),
                     (None, _) => Vote::Refused(Outcome::InDoubt),
                 }
             }
@@ -541,6 +542,7 @@ pub(super) fn ask(
                     fence::catch_up(&strong.cluster, to, epoch, due.deadline).await;
                 }
                 Vote::Refused(match failure.code {
+                    ErrorCode::Corrupt if failure.retry_after_ms == 0 => Outcome::Corrupt,
                     ErrorCode::Corrupt => Outcome::InDoubt,
                     ErrorCode::Rising | ErrorCode::Stopping => Outcome::Down,
                     _ => Outcome::Refused,

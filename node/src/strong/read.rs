@@ -186,9 +186,11 @@ impl<'a> Read<'a> {
         strong.traces.note(self.due, Deed::OwnCopyRead);
         self.own.clone_from(&own);
         let settled = strong.replica.disk.settled();
+        let is_damaged = own.is_none() && strong.replica.quarantine.covers(row);
         Box::pin(async move {
             let vote = match (own, settled.done().await) {
                 (Some(own), Ok(())) => Vote::Promised(Some(own)),
+                (None, _) if is_damaged => Vote::Refused(Outcome::Corrupt),
                 (Some(_) | None, _) => Vote::Refused(Outcome::InDoubt),
             };
             (me, vote)
@@ -316,6 +318,15 @@ impl<'a> Read<'a> {
 
     fn not_met(&self, code: ErrorCode) -> Failure {
         let owners = self.reports.lines.len();
+        let damaged = self.reports.lines.iter().filter(|line| line.outcome == Outcome::Corrupt);
+        if 2 * damaged.count() > owners {
+            let detail = format!(
+                "the key is damaged on a majority of its {owners} replicas. It is repaired if one \
+                 is intact; otherwise `atoll repair run {} --accept-loss` accepts what is left",
+                self.place.partition.0
+            );
+            return Failure::refused(ErrorCode::Corrupt, detail);
+        }
         let detail = format!(
             "a read of a strong key needs more than half of its {owners} owners, and too few have answered ({})",
             self.reports.missing()

@@ -459,7 +459,10 @@ pub async fn a_damaged_record_is_not_a_collected_one() {
 async fn damage_floor(cluster: &mut Cluster, owner: NodeId) {
     cluster.crash(owner);
     let floors = cluster.store(owner).scan(Space::Meta, rows::FLOOR, None, 1).expect("memory");
-    assert!(cluster.store(owner).damage(Space::Meta, &floors[0].0));
+    let gone =
+        atoll_node::storage::Write { space: Space::Meta, row: floors[0].0.clone(), value: None };
+    cluster.store(owner).apply(&[gone]).expect("memory");
+    cluster.store(owner).sync().expect("memory");
     cluster.boot(owner).await;
     assert!(remains(cluster, owner, KEY).await.floor.is_none());
 }

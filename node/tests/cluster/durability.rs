@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use atoll_node::{storage::Space, testing::faulty_store::Faults};
+use atoll_node::storage::{Space, Store as _, guard::GuardedStore};
 use atoll_ring::NodeId;
 use atoll_wire::ErrorCode;
 
@@ -145,36 +145,38 @@ async fn after_an_orderly_stop_no_event_is_made() {
     assert_eq!(late.expect_err("the node is stopping").code, ErrorCode::Stopping);
 }
 
-/// A node that cannot read its own notes does not start: a lease that reads too low gives counters again, a start that is
-/// forgotten trusts notes it must not.
+/// A lease that reads too low gives counters again, and a start that is forgotten trusts notes that
+/// it must not. So a damaged metadata row is restored from its mirror.
 #[tokio::test(start_paused = true)]
-async fn a_node_does_not_start_with_damaged_notes_of_its_own() {
+async fn damaged_metadata_row_is_repaired_from_its_mirror() {
     let mut cluster = Cluster::start(3).await;
     cluster.put(NodeId(1), "k", "v", &blind(), &w(3)).await.expect("up");
     cluster.stop(NodeId(1)).await;
     cluster.crash(NodeId(1));
-    let whole = cluster.backup(NodeId(1));
+    let whole = cluster.store(NodeId(1)).copy();
     let mut rows = Vec::new();
-    for write in whole.iter().filter(|write| write.space == Space::Meta) {
-        let name = write.row.escape_ascii().to_string();
-        cluster.restore(NodeId(1), &whole);
-        assert!(cluster.store(NodeId(1)).damage(Space::Meta, &write.row));
-        let started = cluster.boot_with(NodeId(1), Faults::new()).await;
-        // a real node reads its view before all others, here it is given; the other two only save it work
-        if ["view", "summaries", "scrub"].contains(&&*name) {
-            started.expect("not needed here");
-            cluster.crash(NodeId(1));
-        } else {
-            let error = started.expect_err(&name);
-            assert!(error.0.contains(&format!("the row {name} is damaged")), "{error}");
+    for (row, _) in whole.synced(Space::Meta) {
+        for (space, is_reported) in
+            [Space::Meta, Space::Mirror].map(|it| [(it, false), (it, true)]).concat()
+        {
+            let store = std::sync::Arc::new(whole.copy());
+            match is_reported {
+                true => store.lose_rows(space, &row, Some(&row), None),
+                false => assert!(store.damage(space, &row)),
+            }
+            let guard = GuardedStore::open(store.clone()).expect("one copy is intact");
+            assert_eq!(guard.lost(), None);
+            for space in [Space::Meta, Space::Mirror] {
+                assert_eq!(store.get(space, &row), whole.get(Space::Meta, &row), "{row:?}");
+            }
         }
-        rows.push(name);
+        rows.push(row.escape_ascii().to_string());
     }
     assert!(rows.iter().any(|row| row.starts_with("lease/")), "{rows:?}");
     for row in ["sequence", "clean", "unclean-starts"] {
         assert!(rows.iter().any(|name| name == row), "{rows:?} has no {row}");
     }
-    cluster.restore(NodeId(1), &whole);
+    assert!(cluster.store(NodeId(1)).damage(Space::Meta, b"sequence"));
     cluster.boot(NodeId(1)).await;
 }
 

@@ -18,6 +18,8 @@ mod cluster;
 mod collection;
 mod coordinators;
 mod counting;
+mod damaged_ranges;
+mod damaged_strong_keys;
 mod doubt;
 mod dump;
 mod durability;

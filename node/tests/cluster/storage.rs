@@ -56,8 +56,8 @@ fn check_snapshot(store: &dyn Store) {
 #[test]
 fn spaces_keep_their_numbers() {
     let names = Space::ALL.map(|space| (space as u8, format!("{space:?}")));
-    let expected = ["Data", "Hints", "Meta", "Digests", "Quarantine"];
-    assert_eq!(names, [0, 1, 2, 3, 4].map(|number| (number, expected[number as usize].into())));
+    let expected = ["Data", "Hints", "Meta", "Digests", "Quarantine", "Mirror"];
+    assert_eq!(names, [0, 1, 2, 3, 4, 5].map(|number| (number, expected[number as usize].into())));
 }
 
 fn check(store: &dyn Store) {

@@ -145,6 +145,25 @@ fn a_copy_knows_that_it_is_one() {
 }
 
 #[test]
+fn flipped_bit_in_an_identity_file_is_repaired_from_the_other_copy() {
+    let temporary = tempfile::tempdir().expect("a directory");
+    let path = temporary.path();
+    drop(open(path, 1, true).expect("first"));
+    fs::create_dir(path.join("store")).expect("ours");
+    fs::write(path.join("store/full"), "data").expect("ours");
+    let good = fs::read(path.join("identity")).expect("there");
+    for at in 0..good.len() {
+        let file = path.join(if at % 5 == 0 { "identity.copy" } else { "identity" });
+        let mut flipped = good.clone();
+        flipped[at] ^= 1 << (at % 8);
+        fs::write(&file, flipped).expect("ours");
+        let directory = open(path, 1, false).expect("one copy is intact");
+        assert_eq!((directory.lost(), directory.copied_from()), (None, None), "byte {at}");
+        assert_eq!(fs::read(&file).expect("there"), good, "byte {at}");
+    }
+}
+
+#[test]
 fn two_processes_cannot_share_a_directory() {
     let temporary = tempfile::tempdir().expect("a directory");
     let held = open(temporary.path(), 1, true).expect("first");
@@ -160,6 +179,7 @@ fn another_format_node_or_content_is_refused() {
     drop(open(path, 1, true).expect("first"));
     assert!(matches!(open(path, 2, false), Err(DirectoryError::OtherNode { .. })));
     let text = fs::read_to_string(path.join("identity")).expect("there");
+    fs::remove_file(path.join("identity.copy")).expect("there");
     fs::write(path.join("identity"), text.replace("format = 5", "format = 6")).expect("write");
     let Err(error) = open(path, 1, false) else { panic!("format 6 was accepted") };
     assert!(error.to_string().contains("data format 6"), "{error}");

@@ -81,6 +81,10 @@ pub struct Scan {
     pub after: Bytes,
     /// Most rows wanted, at most [`SCAN_ROWS_MAX`].
     pub limit: u16,
+    /// Empty for a listing. Otherwise the last row (inclusive) of a range that is being repaired:
+    /// the answer then covers all buckets and leaves [`ScannedRow::alive`] false. With a `limit`
+    /// of 0 it only reports quarantined ranges, of any partition.
+    pub through: Bytes,
 }
 
 /// What an owner holds, in the order of its rows.
@@ -92,6 +96,9 @@ pub struct Scanned {
     pub looked_at: u32,
     /// Whether it may once have held more of this partition.
     pub doubt: Doubt,
+    /// For a [range](Scan::through): the rows up to `last` are quarantined on this owner for the
+    /// buckets with at most this many replicas.
+    pub damaged_copies: u8,
     /// Tail: [`ScannedRow`]s; see [`Scanned::read`].
     #[serde(skip)]
     pub rows: Bytes,
@@ -106,6 +113,11 @@ pub struct ScannedRow {
     pub alive: bool,
     /// Equal for equal states.
     pub digest: Digest,
+}
+
+impl ScannedRow {
+    /// The digest of a key that is quarantined on the owner.
+    pub const DAMAGED: Digest = Digest([0; 16]);
 }
 
 impl Scanned {

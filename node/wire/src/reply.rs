@@ -244,6 +244,8 @@ pub struct NodeStatus {
     pub collection_lag_ms: u64,
     /// What they wait for, for people; empty = only for the next round.
     pub collection_obstacle: String,
+    /// Key ranges that are quarantined because stored data was damaged.
+    pub quarantined_ranges: u64,
 }
 
 /// What a node knows of another.

@@ -531,7 +531,10 @@ pub fn address_of(id: NodeId) -> SocketAddr {
 
 /// Returns true if the node is starting, recovering or repairing quarantined data.
 pub fn is_repairing(status: &NodeStatus) -> bool {
-    !status.rising.is_empty() || status.partitions_in_doubt > 0 || status.keys_in_doubt > 0
+    !status.rising.is_empty()
+        || status.partitions_in_doubt > 0
+        || status.keys_in_doubt > 0
+        || status.quarantined_ranges > 0
 }
 
 /// The view that a node has written down.
@@ -632,7 +635,9 @@ pub enum Lies {
 pub fn read(space: Space, row: &Bytes, value: &Bytes) -> (Bytes, Lies) {
     let data_row = match space {
         Space::Hints => rows::data_of_hint(row),
-        Space::Data | Space::Meta | Space::Digests | Space::Quarantine => row.clone(),
+        Space::Data | Space::Meta | Space::Digests | Space::Quarantine | Space::Mirror => {
+            row.clone()
+        }
     };
     let lies = Record::decode(row, value).map(|record| Lies::State(record.state));
     (data_row, lies.unwrap_or(Lies::Damaged))

@@ -108,6 +108,9 @@ pub fn word(mutation: Mutation) -> &'static str {
         Mutation::CopyWithoutFloor => "copy-without-floor",
         Mutation::KeepFloor => "keep-floor",
         Mutation::DamagedIsCollected => "damaged-is-collected",
+        Mutation::DamagedRangeIsAbsent => "damaged-range-is-absent",
+        Mutation::DamagedMetadataIsAbsent => "damaged-metadata-is-absent",
+        Mutation::ListingSkipsDamage => "listing-skips-damage",
         Mutation::ExpireAll => "expire-all",
         Mutation::ExpireAlone => "expire-alone",
         Mutation::CollectWithoutFence => "collect-without-fence",
@@ -221,6 +224,9 @@ pub fn place(mutation: Mutation) -> Where {
         | Mutation::CopyWithoutFloor
         | Mutation::KeepFloor
         | Mutation::DamagedIsCollected
+        | Mutation::DamagedRangeIsAbsent
+        | Mutation::DamagedMetadataIsAbsent
+        | Mutation::ListingSkipsDamage
         | Mutation::ExpireAll
         | Mutation::CollectWithoutFence
         | Mutation::FloorAgainstOwners

@@ -492,6 +492,12 @@ fn unevenness(world: &World) -> Option<String> {
         if status.hints > 0 {
             return Some(format!("{node} keeps {} hints", status.hints));
         }
+        if status.quarantined_ranges > 0 {
+            return Some(format!(
+                "n{} has {} quarantined ranges",
+                status.node, status.quarantined_ranges
+            ));
+        }
         if status.partitions_in_doubt > 0 || status.keys_in_doubt > 0 {
             let (partitions, keys) = (status.partitions_in_doubt, status.keys_in_doubt);
             let in_doubt = keys_in_doubt(cluster).join(", ") + &world.unheard_words();

@@ -266,6 +266,7 @@ fn told(status: &NodeStatus) -> impl Serialize {
         ?rising: unless_empty(&status.rising),
         partitions_in_doubt: status.partitions_in_doubt,
         keys_in_doubt: status.keys_in_doubt,
+        quarantined_ranges: status.quarantined_ranges,
         ?read_only: unless_empty(&status.read_only),
         // absent = some partition was not compared since the start
         ?compared_ms_ago: Some(status.compared_ms_ago).filter(|ms| *ms != u64::MAX),

@@ -146,6 +146,11 @@ const METRICS: &[Metric] = &[
         "Keys of which the node's answers do not count because its record was damaged.",
         |it, out| out.one(it.status.keys_in_doubt),
     ),
+    gauge(
+        "atoll_quarantined_ranges",
+        "Key ranges that are quarantined on the node because stored data was damaged.",
+        |it, out| out.one(it.status.quarantined_ranges),
+    ),
     gauge("atoll_serving", "Whether the node serves requests.", |it, out| {
         out.one(u8::from(it.status.rising.is_empty()));
     }),

@@ -141,10 +141,7 @@ impl Read {
         let damaged = |report: &ReplicaReport| report.outcome == Outcome::Corrupt;
         let none_counts =
             owners().all(|report| damaged(report) || report.outcome == Outcome::InDoubt);
-        // where something could be joined since, all owners hold it and doubt the key
-        let any_damage =
-            owners().any(damaged) || self.coordinator.replica.doubt.covers_key(&self.place.row);
-        if self.reader.quorum.n() < self.place.bucket_n() || !none_counts || !any_damage {
+        if self.reader.quorum.n() < self.place.bucket_n() || !none_counts || !self.damaged {
             return None;
         }
         let partition = self.place.partition.0;

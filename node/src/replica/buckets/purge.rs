@@ -52,9 +52,9 @@ async fn purge(replica: &LocalReplica, activity: &Activity) -> Result<(), StoreE
         }
         rest(replica, activity).await;
     }
-    for (row, damage) in replica.doubt.keys() {
+    for (row, damage) in replica.quarantine.keys() {
         if is_of_dropped(replica, of_row(&row)) {
-            replica.doubt.key_compared(&row, damage).await?;
+            replica.quarantine.release(&row, damage).await?;
         }
     }
     let mut after: Option<Bytes> = None;

@@ -5,7 +5,7 @@
 
 use atoll_antientropy::{CausalPart, State};
 use atoll_paxos::{Acceptor, Ballot, Stamped as _};
-use atoll_ring::NodeId;
+use atoll_ring::{NodeId, Partition};
 use atoll_wire::{Ack, Doubt, ErrorCode, Failure};
 use bytes::Bytes;
 
@@ -139,10 +139,27 @@ pub(crate) fn vote(
 /// The own record was damaged, and what was promised is forgotten with it: from now on that is whatever this node may have promised.
 pub(crate) fn forget_promise(replica: &LocalReplica, row: &Bytes) {
     let Some(partition) = rows::partition_of_data(row) else { return };
-    let promised =
-        replica.steps.whatever_was_promised(replica.cluster.view().last_changed(partition));
-    let own = Acceptor::new(promised, Kept::nothing());
+    let own = Acceptor::new(promise_bound(replica, partition), Kept::nothing());
     drop(store(replica, row, None, &own, Ack::Written));
+}
+
+/// Returns a ballot that is at least as high as any that this node has promised in a partition.
+pub(crate) fn promise_bound(replica: &LocalReplica, partition: Partition) -> Ballot {
+    replica.steps.whatever_was_promised(replica.cluster.view().last_changed(partition))
+}
+
+/// Raises the promise on a key whose record is intact but may predate a promise that was lost.
+pub(crate) fn raise_promise(
+    replica: &LocalReplica,
+    row: &Bytes,
+    bound: Ballot,
+) -> Result<(), StoreError> {
+    let (summary, own) = copy_of(before(replica, row, |_| None)?);
+    if own.promised() < bound {
+        let own = Acceptor::new(bound, own.record().clone());
+        drop(store(replica, row, summary, &own, Ack::Written));
+    }
+    Ok(())
 }
 
 /// The own copy before a change. If it is found to be damaged, what [`forget_promise`] has put in its place.
@@ -152,7 +169,9 @@ fn before(
     enough: impl FnOnce(CausalPart) -> Option<State>,
 ) -> Result<Option<Before>, StoreError> {
     match replica::before(replica, row, enough)? {
-        None if replica.doubt.covers_key(row) => Ok(replica::read(replica, row)?.map(Before::from)),
+        None if replica.quarantine.covers(row) => {
+            Ok(replica::read(replica, row)?.map(Before::from))
+        }
         own => Ok(own),
     }
 }

@@ -188,6 +188,7 @@ impl Host {
             Request::Scan(_) => Reply::Scanned(Scanned {
                 last: Bytes::new(),
                 looked_at: 0,
+                damaged_copies: 0,
                 doubt: Doubt::No,
                 rows: Bytes::new(),
             }),
@@ -434,7 +435,12 @@ pub fn of_kind(kind: Kind) -> Request {
             let (prefix, page, quorum) = (Bytes::new(), Bytes::new(), QuorumRequest::default());
             Request::List(List { prefix, page, limit: 1, quorum })
         }
-        Kind::Scan => Request::Scan(Scan { partition: 0, after: Bytes::new(), limit: 1 }),
+        Kind::Scan => Request::Scan(Scan {
+            partition: 0,
+            after: Bytes::new(),
+            limit: 1,
+            through: Bytes::new(),
+        }),
         Kind::Batch => Request::Batch(Batch::of(&[])),
         Kind::Replicate => replicate(Bytes::from_static(b"state")),
         Kind::Fetch => fetch("3"),

@@ -424,7 +424,13 @@ fn write_with_tail(
         }
         (Kind::Scan, FLAG_REPLY) => {
             let last = Bytes::new();
-            reply(Reply::Scanned(Scanned { last, looked_at: 0, doubt: Doubt::No, rows: tail }))
+            reply(Reply::Scanned(Scanned {
+                last,
+                looked_at: 0,
+                doubt: Doubt::No,
+                damaged_copies: 0,
+                rows: tail,
+            }))
         }
         (Kind::StrongWrite, 0) => {
             let write = Write { operation: tail, ..plain_write() };
@@ -614,7 +620,7 @@ fn request() -> impl Strategy<Value = Request> {
         Just(Request::Legs(LegsQuery {})),
         bytes().prop_map(|requests| Request::Batch(Batch { requests })),
         (any::<u16>(), bytes(), any::<u16>()).prop_map(|(partition, after, limit)| {
-            Request::Scan(Scan { partition, after, limit })
+            Request::Scan(Scan { partition, through: after.slice(after.len() / 2..), after, limit })
         }),
         bytes().prop_map(|requests| Request::Many(Many { requests })),
         (bytes(), any::<bool>(), bytes()).prop_map(|(context, tried, parts)| {
@@ -1019,6 +1025,7 @@ fn status() -> BoxedStrategy<NodeStatus> {
             expired: counts[2],
             collection_lag_ms: counts[3],
             collection_obstacle: counts[4].to_string(),
+            quarantined_ranges: counts[5],
             unheard: vec![ids.1; (counts[0] % 3) as usize],
         })
         .boxed()
@@ -1086,7 +1093,16 @@ fn reply() -> impl Strategy<Value = (Kind, Reply)> {
         ),
         (bytes(), any::<u32>(), select(&Doubt::ALL[..]), bytes()).prop_map(
             |(last, looked_at, doubt, rows)| {
-                (Kind::Scan, Reply::Scanned(Scanned { last, looked_at, doubt, rows }))
+                (
+                    Kind::Scan,
+                    Reply::Scanned(Scanned {
+                        last,
+                        looked_at,
+                        doubt,
+                        damaged_copies: looked_at as u8,
+                        rows,
+                    }),
+                )
             }
         ),
         bytes().prop_map(|replies| (Kind::Many, Reply::Many(ManyReply { replies }))),

@@ -243,7 +243,12 @@ fn requests() -> Vec<Request> {
             limit: 999,
             quorum,
         }),
-        Request::Scan(Scan { partition: 1017, after: Bytes::from_static(b"a row"), limit: 998 }),
+        Request::Scan(Scan {
+            partition: 1017,
+            after: Bytes::from_static(b"a row"),
+            limit: 998,
+            through: Bytes::from_static(b"the end"),
+        }),
         Request::Batch(Batch { requests: Bytes::from_static(b"frames, as they are") }),
         Request::Many(Many::of(&[
             One { operation: 1, ask: Ask::Write(Write::put(key.clone(), quorum, "value".into())) },
@@ -399,6 +404,7 @@ fn replies() -> Vec<(Kind, Reply)> {
             Reply::Scanned(Scanned {
                 last: Bytes::from_static(b"the last row"),
                 looked_at: 70_001,
+                damaged_copies: 5,
                 doubt: Doubt::Forgetful,
                 rows: Scanned::tail(&[ScannedRow {
                     row: Bytes::from_static(b"a row"),
@@ -823,5 +829,6 @@ fn status() -> NodeStatus {
         expired: 4200,
         collection_lag_ms: 43_000,
         collection_obstacle: "n4 does not answer".into(),
+        quarantined_ranges: 77,
     }
 }

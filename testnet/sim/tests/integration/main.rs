@@ -7,6 +7,7 @@ mod bucket;
 #[expect(dead_code, reason = "shared with the tests of the node, which use more of it")]
 mod cluster;
 mod collection;
+mod damage;
 mod durable_copies;
 mod kv679;
 mod moving;

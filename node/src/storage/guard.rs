@@ -1,0 +1,418 @@
+//! Turns damage that the store reports into durable state from which the node can recover.
+//!
+//! [`GuardedStore`] wraps a store. A read that meets damage records it, tells the store to discard
+//! the damaged data, and is repeated. The read then returns whatever is left, so **a caller that
+//! draws a conclusion from data rows must consult the quarantine after the read**
+//! (`replica::quarantine`).
+//!
+//! | damaged space | consequence |
+//! |---|---|
+//! | `Data`, `Digests` | a [`DamagedRange`], until `repair::ranges` releases it |
+//! | `Meta`, `Mirror` | repaired from the other one; if both are damaged, [`Store::lost`] at the next start |
+//! | `Hints` | none: the write also went to the replicas that acknowledged it |
+//! | `Quarantine` | none: the names of quarantined keys are also in `Meta` |
+//!
+//! ```text
+//!   meta   damage/<id><space>   postcard   reported damage that has not been processed yet
+//!   meta   range/<id>           postcard   a quarantined range of data rows
+//!   meta   damage-count         u64        how often damage was processed
+//!   meta   metadata-lost        text       why the next start must assume a loss of memory
+//! ```
+//!
+//! The `damage/` rows are synced before the store forgets the damage, so a crash loses no report.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::{ReadError, Room, Snapshot, Space, Store, StoreError, Verified, Write, meta, rows};
+
+mod mirror;
+mod ranges;
+
+use mirror::Side;
+pub use ranges::{DamagedRange, Loss, RowRange};
+
+/// The maximum number of attempts of one read. Each failed attempt finds new damage.
+const ATTEMPTS_MAX: usize = 1024;
+
+/// A store whose reads do not fail because of damage, and whose metadata is mirrored.
+pub struct GuardedStore {
+    inner: Arc<dyn Store>,
+    /// Held during every write, so that the metadata does not change while it is repaired.
+    writing: Mutex<()>,
+    /// Locked after `writing`, and held while damage is processed: a thread that has read a stale
+    /// row in the meantime waits here until the row's range is listed.
+    state: Mutex<State>,
+    /// False only if no range is quarantined and no damage is being processed.
+    is_active: AtomicBool,
+    count: AtomicU64,
+    /// True while the `metadata-lost` row found at startup has not been acted on.
+    must_clear_loss: AtomicBool,
+    lost: Option<String>,
+    /// Notified when the quarantined ranges change or damage has been processed.
+    pub(crate) changed: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    ranges: BTreeMap<u64, DamagedRange>,
+    next_id: u64,
+}
+
+impl State {
+    /// Adds a range and returns the write that records it.
+    fn insert(&mut self, rows: RowRange, loss: Loss, origin: Option<u64>) -> Write {
+        let id = self.next_id;
+        self.next_id += 1;
+        let write = encode_range(rows::range(id), &rows, loss);
+        self.ranges.insert(id, DamagedRange { id, origin: origin.unwrap_or(id), rows, loss });
+        write
+    }
+
+    /// Adds new damage. Where both records and digests are damaged, the keys are unknown.
+    fn add_damage(&mut self, rows: &RowRange, loss: Loss) -> Vec<Write> {
+        let others = self.ranges.values().filter(|it| it.loss.is_local() && it.loss != loss);
+        let both: Vec<RowRange> = others.filter_map(|it| it.rows.intersection(rows)).collect();
+        let mut writes = vec![self.insert(rows.clone(), loss, None)];
+        writes.extend(both.into_iter().map(|rows| self.insert(rows, Loss::ALL_KEYS, None)));
+        writes
+    }
+}
+
+impl GuardedStore {
+    /// Wraps a store, processes the damage that it knows of, and repairs its metadata.
+    ///
+    /// # Errors
+    /// The store has failed.
+    pub fn open(inner: Arc<dyn Store>) -> Result<Self, StoreError> {
+        let lost = inner.lost();
+        let mut guard = GuardedStore {
+            inner,
+            writing: Mutex::default(),
+            state: Mutex::default(),
+            is_active: AtomicBool::new(false),
+            count: AtomicU64::new(0),
+            must_clear_loss: AtomicBool::new(false),
+            lost,
+            changed: Notify::new(),
+        };
+        guard.check_metadata()?;
+        if let Some(sealed) = guard.get(Space::Meta, rows::METADATA_LOST)? {
+            let why = meta::open(rows::METADATA_LOST, &sealed)?;
+            guard.lost = Some(String::from_utf8_lossy(&why).into_owned());
+            guard.must_clear_loss = AtomicBool::new(true);
+        }
+        Ok(guard)
+    }
+
+    /// Processes the damage that the store has found in the background, if there is any.
+    ///
+    /// # Errors
+    /// The store has failed.
+    pub fn process_damage(&self) -> Result<(), StoreError> {
+        if self.inner.damage().is_empty() { Ok(()) } else { self.check_metadata() }
+    }
+
+    /// Reads and repairs both copies of the metadata, and processes all known damage.
+    ///
+    /// # Errors
+    /// The store has failed.
+    pub fn check_metadata(&self) -> Result<(), StoreError> {
+        let _writing = self.writing.lock();
+        let mut state = self.state.lock();
+        self.is_active.store(true, Ordering::SeqCst);
+        for _ in 0..ATTEMPTS_MAX {
+            self.record_damage()?;
+            let primary = self.inner.read_page(Space::Meta, b"", None, usize::MAX)?;
+            let mirror = self.inner.read_page(Space::Mirror, b"", None, usize::MAX)?;
+            if primary.damage.is_empty() && mirror.damage.is_empty() {
+                self.recover(&mut state, primary.rows, mirror.rows)?;
+                self.is_active.store(!state.ranges.is_empty(), Ordering::SeqCst);
+                return Ok(());
+            }
+        }
+        Err(endless_damage())
+    }
+
+    /// Takes over the store's damage reports: writes them down, then lets the store forget them.
+    fn record_damage(&self) -> Result<(), StoreError> {
+        let reported = self.inner.damage();
+        if reported.is_empty() {
+            return Ok(());
+        }
+        let mut writes = Vec::new();
+        for damage in &reported {
+            tracing::warn!(cause = damage.cause, "stored data is damaged; starting recovery");
+            for space in Space::ALL {
+                let Some((first, last)) = damage.range_in(space) else { continue };
+                let range = postcard::to_stdvec(&RowRange::spanning(&first, last));
+                let row = [rows::DAMAGE, &damage.id.to_be_bytes(), &[space as u8]].concat();
+                writes.push(meta::write(row.into(), &range.expect("plain data")));
+            }
+        }
+        self.apply_own(writes)?;
+        self.inner.sync()?;
+        self.inner.resolve_damage(&reported.iter().map(|it| it.id).collect::<Vec<_>>())
+    }
+
+    /// Repairs the metadata, loads the quarantined ranges and acts on the recorded damage.
+    fn recover(
+        &self,
+        state: &mut State,
+        primary: Vec<(Bytes, Bytes)>,
+        mirror: Vec<(Bytes, Bytes)>,
+    ) -> Result<(), StoreError> {
+        let [mut primary, mut mirror] = [primary, mirror]
+            .map(|rows| Side { rows: rows.into_iter().collect(), damaged: Vec::new() });
+        let mut reports = take_reports(&mut primary);
+        reports.extend(take_reports(&mut mirror));
+        let damaged_in = |space: Space| -> Vec<RowRange> {
+            let of_space = reports.iter().filter(|(row, _)| row.last() == Some(&(space as u8)));
+            of_space.filter_map(|(_, range)| range.clone()).collect()
+        };
+        primary.damaged = damaged_in(Space::Meta);
+        // A store that was just restored has no mirror yet.
+        mirror.damaged =
+            if mirror.rows.is_empty() { vec![RowRange::ALL] } else { damaged_in(Space::Mirror) };
+        let reconciled = mirror::reconcile(&primary, &mirror);
+        self.load(state, &reconciled.rows)?;
+
+        let mut writes = Vec::new();
+        for (space, loss) in [(Space::Data, Loss::Records), (Space::Digests, Loss::Digests)] {
+            for range in damaged_in(space) {
+                writes.extend(state.add_damage(&range, loss));
+            }
+        }
+        if !reconciled.lost.is_empty() {
+            let why = "both copies of some of the node's metadata were damaged";
+            tracing::error!("{why}; its next start will assume that it has lost data");
+            writes.push(meta::write(Bytes::from_static(rows::METADATA_LOST), why.as_bytes()));
+        }
+        let quarantine = [rows::RANGE, rows::QUARANTINED].map(RowRange::of_prefix);
+        let is_quarantine = |lost| quarantine.iter().any(|it| it.intersection(lost).is_some());
+        if reconciled.lost.iter().any(is_quarantine) {
+            // The record of earlier damage is gone, so any row may be affected.
+            writes.extend(state.add_damage(&RowRange::ALL, Loss::Records));
+            writes.extend(state.add_damage(&RowRange::ALL, Loss::Digests));
+        }
+        if !reports.is_empty() {
+            let count = self.count.fetch_add(1, Ordering::SeqCst) + 1;
+            writes.push(meta::write_number(Bytes::from_static(rows::DAMAGE_COUNT), count));
+            writes.extend(reports.into_keys().map(removal));
+        }
+        if reconciled.writes.is_empty() && writes.is_empty() {
+            return Ok(());
+        }
+        self.apply_own([reconciled.writes, writes].concat())?;
+        self.changed.notify_waiters();
+        Ok(())
+    }
+
+    /// Adds the stored ranges and damage count to those in memory.
+    fn load(&self, state: &mut State, stored: &BTreeMap<Bytes, Bytes>) -> Result<(), StoreError> {
+        for (row, sealed) in stored {
+            if row == rows::DAMAGE_COUNT {
+                self.count.fetch_max(meta::open_number(row, sealed)?, Ordering::SeqCst);
+            }
+            let Some(id) = rows::id_of_range(row) else { continue };
+            let (rows, loss) = decode_range(row, sealed)?;
+            state.ranges.entry(id).or_insert(DamagedRange { id, origin: id, rows, loss });
+            state.next_id = state.next_id.max(id + 1);
+        }
+        Ok(())
+    }
+
+    /// Applies writes that are not part of a commit. The caller holds `writing`.
+    fn apply_own(&self, mut writes: Vec<Write>) -> Result<(), StoreError> {
+        // A write makes the store forget a loss that the starting node has not seen yet.
+        if let Some(why) = &self.lost
+            && self.inner.lost().is_some()
+        {
+            writes.push(meta::write(Bytes::from_static(rows::METADATA_LOST), why.as_bytes()));
+        }
+        writes.extend(mirror::copies_of(&writes));
+        self.inner.apply(&writes)
+    }
+
+    /// Returns the quarantined ranges that `filter` selects, without locking if there are none.
+    pub fn ranges(&self, filter: impl Fn(&DamagedRange) -> bool) -> Vec<DamagedRange> {
+        if !self.is_active.load(Ordering::SeqCst) {
+            return Vec::new();
+        }
+        self.state.lock().ranges.values().filter(|range| filter(range)).cloned().collect()
+    }
+
+    /// Returns how often damage has been processed in this store. It never decreases.
+    pub fn damage_count(&self) -> u64 {
+        let _processed = self.is_active.load(Ordering::SeqCst).then(|| self.state.lock());
+        self.count.load(Ordering::SeqCst)
+    }
+
+    /// Returns a number above the origin of every range so far, and not above any later one.
+    pub(crate) fn next_origin(&self) -> u64 {
+        self.state.lock().next_id
+    }
+
+    /// Quarantines the keys in a range. The range is durable no later than any later commit. An
+    /// identical range is superseded, so that a repair in progress does not release it.
+    pub(crate) fn quarantine(&self, rows: RowRange, loss: Loss) -> Result<(), StoreError> {
+        self.update(|state| {
+            let same = state.ranges.extract_if(.., |_, it| it.rows == rows && it.loss == loss);
+            let mut writes: Vec<Write> = same.map(|(id, _)| removal(rows::range(id))).collect();
+            writes.push(state.insert(rows, loss, None));
+            writes
+        })
+    }
+
+    /// Replaces a range with the parts of it that are still damaged. The repairs of the other
+    /// parts must be durable. Does nothing if the range has been superseded.
+    pub(crate) fn replace(&self, id: u64, parts: Vec<(RowRange, Loss)>) -> Result<(), StoreError> {
+        self.update(|state| {
+            let Some(old) = state.ranges.remove(&id) else { return Vec::new() };
+            let parts = parts.into_iter();
+            let parts = parts.map(|(rows, loss)| state.insert(rows, loss, Some(old.origin)));
+            parts.chain([removal(rows::range(id))]).collect()
+        })
+    }
+
+    fn update(&self, change: impl FnOnce(&mut State) -> Vec<Write>) -> Result<(), StoreError> {
+        let _writing = self.writing.lock();
+        let mut state = self.state.lock();
+        let writes = change(&mut state);
+        self.apply_own(writes)?;
+        self.is_active.store(!state.ranges.is_empty(), Ordering::SeqCst);
+        self.changed.notify_waiters();
+        Ok(())
+    }
+
+    /// Repeats a read until it meets no damage, which it reports as `None`.
+    fn retry<T>(
+        &self,
+        space: Space,
+        read: impl Fn() -> Result<Option<T>, StoreError>,
+    ) -> Result<T, StoreError> {
+        for _ in 0..ATTEMPTS_MAX {
+            // Metadata is stale while it is being repaired.
+            let repaired = (space == Space::Meta).then(|| self.state.lock());
+            if let Some(result) = read()? {
+                return Ok(result);
+            }
+            drop(repaired);
+            self.process_damage()?;
+        }
+        Err(endless_damage())
+    }
+}
+
+impl Store for GuardedStore {
+    fn get(&self, space: Space, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.retry(space, || match self.inner.read(space, row) {
+            Ok(value) => Ok(Some(value)),
+            Err(ReadError::Damaged(_)) => Ok(None),
+            Err(ReadError::Failed(error)) => Err(error),
+        })
+    }
+
+    fn scan(
+        &self,
+        space: Space,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
+        self.retry(space, || {
+            let page = self.inner.read_page(space, prefix, after, limit)?;
+            Ok(page.damage.is_empty().then_some(page.rows))
+        })
+    }
+
+    fn verify(&self, budget_bytes: u64) -> Result<Verified, StoreError> {
+        let verified = self.inner.verify(budget_bytes)?;
+        self.process_damage()?;
+        Ok(verified)
+    }
+
+    fn apply(&self, writes: &[Write]) -> Result<(), StoreError> {
+        let _writing = self.writing.lock();
+        let mut extra = mirror::copies_of(writes);
+        // The first commit of a start records the loss in its own way.
+        if extra.iter().any(|write| write.row == rows::START)
+            && self.must_clear_loss.swap(false, Ordering::Relaxed)
+        {
+            let cleared = removal(Bytes::from_static(rows::METADATA_LOST));
+            extra.extend([Write { space: Space::Mirror, ..cleared.clone() }, cleared]);
+        }
+        self.inner.apply(&[writes, &extra].concat())
+    }
+
+    fn sync(&self) -> Result<(), StoreError> {
+        self.inner.sync()
+    }
+
+    fn lost(&self) -> Option<String> {
+        self.lost.clone()
+    }
+
+    fn rows(&self, space: Space) -> u64 {
+        self.inner.rows(space)
+    }
+
+    fn disk_bytes(&self) -> u64 {
+        self.inner.disk_bytes()
+    }
+
+    fn room(&self) -> Option<Room> {
+        self.inner.room()
+    }
+
+    fn reclaim(&self) {
+        self.inner.reclaim();
+    }
+
+    /// The snapshot contains the quarantined ranges. Reading it fails on any other damage.
+    fn snapshot(&self) -> Arc<dyn Snapshot> {
+        let _processed = self.state.lock();
+        self.inner.snapshot()
+    }
+}
+
+fn decode_range(row: &[u8], sealed: &Bytes) -> Result<(RowRange, Loss), StoreError> {
+    postcard::from_bytes(&meta::open(row, sealed)?)
+        .map_err(|error| StoreError(format!("malformed quarantine record: {error}")))
+}
+
+fn encode_range(row: Bytes, rows: &RowRange, loss: Loss) -> Write {
+    meta::write(row, &postcard::to_stdvec(&(rows, loss)).expect("plain data"))
+}
+
+/// Returns the value of a `range/` row for a copy of the store that omits the digests, such as a
+/// backup. Without them, lost records can no longer be identified.
+pub(crate) fn range_without_digests(row: &Bytes, sealed: &Bytes) -> Result<Bytes, StoreError> {
+    let (rows, loss) = decode_range(row, sealed)?;
+    let loss = if loss == Loss::Records { Loss::ALL_KEYS } else { loss };
+    Ok(encode_range(row.clone(), &rows, loss).value.unwrap_or_default())
+}
+
+/// Removes the `damage/` rows from one copy of the metadata and returns their ranges.
+fn take_reports(side: &mut Side) -> BTreeMap<Bytes, Option<RowRange>> {
+    let reports = side.rows.extract_if(.., |row, _| row.starts_with(rows::DAMAGE));
+    let range = |row: &Bytes, sealed| postcard::from_bytes(&meta::open(row, &sealed).ok()?).ok();
+    reports.map(|(row, sealed)| (row.clone(), range(&row, sealed))).collect()
+}
+
+fn removal(row: Bytes) -> Write {
+    Write { space: Space::Meta, row, value: None }
+}
+
+fn endless_damage() -> StoreError {
+    StoreError(format!("a read found new damage {ATTEMPTS_MAX} times in a row; replace the disk"))
+}

@@ -1,0 +1,102 @@
+//! Ranges of rows, and the record of which ranges of the data are damaged.
+
+use atoll_ring::Partition;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// Sorts after the name of every row.
+const END: &[u8] = &[0xff; 34];
+
+/// The rows of a space whose names are greater than `after` and not greater than `last`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct RowRange {
+    /// The exclusive lower bound.
+    pub after: Bytes,
+    /// The inclusive upper bound.
+    pub last: Bytes,
+}
+
+impl RowRange {
+    /// Every row.
+    pub const ALL: RowRange = RowRange { after: Bytes::new(), last: Bytes::from_static(END) };
+
+    /// Returns a range that contains `first` to `last` inclusive (`None` is unbounded). It may
+    /// begin slightly before `first`, because most names have no immediate predecessor.
+    pub fn spanning(first: &[u8], last: Option<Bytes>) -> RowRange {
+        let after = match first.split_last() {
+            None => Vec::new(),
+            Some((0, rest)) => rest.to_vec(),
+            Some((byte, rest)) => [rest, &[byte - 1], &END[..8]].concat(),
+        };
+        RowRange { after: after.into(), last: last.unwrap_or(RowRange::ALL.last) }
+    }
+
+    /// Returns the range of the rows whose names are longer than `prefix` and begin with it.
+    pub fn of_prefix(prefix: &[u8]) -> RowRange {
+        RowRange { after: Bytes::copy_from_slice(prefix), last: [prefix, END].concat().into() }
+    }
+
+    /// Returns the range of the data rows of a partition.
+    pub fn of_partition(partition: Partition) -> RowRange {
+        RowRange::of_prefix(&partition.0.to_be_bytes())
+    }
+
+    /// Returns true if the row lies in the range.
+    pub fn contains(&self, row: &[u8]) -> bool {
+        *self.after < *row && *row <= *self.last
+    }
+
+    /// Returns the rows that lie in both ranges, or `None` if the ranges are disjoint.
+    pub fn intersection(&self, other: &RowRange) -> Option<RowRange> {
+        let (after, last) = ((&self.after).max(&other.after), (&self.last).min(&other.last));
+        (after < last).then(|| RowRange { after: after.clone(), last: last.clone() })
+    }
+}
+
+/// What may be missing or stale in a damaged range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Loss {
+    /// Records. Their digests identify the affected keys.
+    Records,
+    /// Digests. They can be recomputed from the records.
+    Digests,
+    /// Both, so only other replicas can identify the affected keys. Applies to the buckets with at
+    /// most `copies` replicas; the others have been repaired.
+    Keys {
+        /// The highest replication factor that is still affected.
+        copies: u8,
+    },
+}
+
+impl Loss {
+    /// Unknown keys of all buckets.
+    pub const ALL_KEYS: Loss = Loss::Keys { copies: u8::MAX };
+
+    /// Returns the highest replication factor whose records cannot be trusted; `None` if all can.
+    pub fn copies(self) -> Option<u8> {
+        match self {
+            Loss::Records => Some(u8::MAX),
+            Loss::Digests => None,
+            Loss::Keys { copies } => Some(copies),
+        }
+    }
+
+    /// Returns true if the node can deal with the loss without other replicas.
+    pub fn is_local(self) -> bool {
+        matches!(self, Loss::Records | Loss::Digests)
+    }
+}
+
+/// A quarantined range of data rows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DamagedRange {
+    /// Identifies the range until it is replaced.
+    pub id: u64,
+    /// The ID of the range that this one was split from, or its own ID. Later damage has a higher
+    /// origin.
+    pub origin: u64,
+    /// The rows.
+    pub rows: RowRange,
+    /// What may be missing.
+    pub loss: Loss,
+}

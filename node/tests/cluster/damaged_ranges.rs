@@ -1,0 +1,283 @@
+//! Damage that the store reports as key ranges: nothing reads as absent, and replicas repair it.
+
+use std::time::Duration;
+
+use atoll_antientropy::{Kind, Reading};
+use atoll_node::{
+    HintLimits,
+    storage::{Space, Store, memory::MemoryStore, rows},
+};
+use atoll_ring::NodeId;
+use atoll_wire::{ErrorCode, Failure, List, RepairRun, Reply, Request};
+use bytes::Bytes;
+use tokio::time::sleep;
+
+use crate::{
+    bucket::{Bucket, Said, once},
+    cluster::{Client, Cluster, DEFAULT, With, blind, r, values, w},
+};
+
+pub const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
+
+/// Long enough for the recovery delay of a range and then of its keys.
+pub const REPAIR: Duration = Duration::from_secs(200);
+
+/// Loses the records and digests in a range, so that the node cannot tell which keys it held.
+pub fn lose_keys(
+    store: &MemoryStore,
+    first: &[u8],
+    last: Option<&[u8]>,
+    older: Option<&MemoryStore>,
+) {
+    store.lose_rows(Space::Data, first, last, older);
+    store.lose_rows(Space::Digests, first, last, older);
+}
+
+/// Writes keys of one partition to all replicas, and returns them in the order of their rows.
+async fn fill(cluster: &Cluster, count: usize, with: &With) -> Vec<String> {
+    let mut keys = cluster.neighbours("k", count);
+    keys.sort_by_key(|key| cluster.row(key));
+    for key in &keys {
+        cluster.put(NODES[0], key, key, &blind(), with).await.expect("up");
+    }
+    cluster.settle().await;
+    keys
+}
+
+async fn count_keys(client: &Client, via: NodeId, with: &With) -> Result<usize, Failure> {
+    let (mut page, mut count) = (Bytes::new(), 0);
+    loop {
+        let list = List { prefix: Bytes::new(), page, limit: 1000, quorum: with.quorum() };
+        let reply = client.call(via, Request::List(list), 2000).await?;
+        let Reply::Listed(listed) = reply else { panic!("a listing was answered with {reply:?}") };
+        count += listed.read().expect("keys").len();
+        page = listed.page;
+        if page.is_empty() {
+            return Ok(count);
+        }
+    }
+}
+
+async fn accept_loss(cluster: &Cluster) {
+    for node in cluster.up() {
+        let run = Request::RepairRun(RepairRun { partition: None, accept_loss: true });
+        cluster.client().call(node, run, 1000).await.expect("up");
+    }
+    sleep(REPAIR).await;
+}
+
+async fn assert_nothing_quarantined(cluster: &Cluster) {
+    for node in cluster.up() {
+        let status = cluster.status(node).await;
+        assert_eq!((status.quarantined_ranges, status.keys_in_doubt), (0, 0), "{node}");
+    }
+}
+
+async fn assert_readable(cluster: &Cluster, keys: &[String], with: &With) {
+    for node in cluster.up() {
+        for key in keys {
+            let found = cluster.get(node, key, with).await.expect("an intact replica exists");
+            assert_eq!(values(&found), std::slice::from_ref(key), "through {node}");
+        }
+        assert_eq!(count_keys(&cluster.client(), node, with).await, Ok(keys.len()), "{node}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn damage_to_any_space_is_repaired_whether_found_running_or_at_startup() {
+    let spaces = Space::ALL.map(|space| vec![space]);
+    for lost in spaces.into_iter().chain([vec![Space::Data, Space::Digests]]) {
+        for restarts in [false, true] {
+            let mut cluster = Cluster::start(3).await;
+            let keys = fill(&cluster, 20, &w(3)).await;
+            let partition = rows::partition_of_data(&cluster.row(&keys[0])).expect("a data row");
+            lost.iter()
+                .for_each(|space| cluster.store(NODES[1]).lose_rows(*space, b"", None, None));
+            if restarts {
+                cluster.crash(NODES[1]);
+                cluster.boot(NODES[1]).await;
+            }
+            assert_readable(&cluster, &keys, &r(1)).await;
+            sleep(REPAIR).await;
+            assert_nothing_quarantined(&cluster).await;
+            assert_readable(&cluster, &keys, &r(3)).await;
+            let [first, second, _] = NODES.map(|node| cluster.node(node).root(partition, 3));
+            assert_eq!(first, second, "the trees after damage to {lost:?}");
+        }
+    }
+}
+
+/// Each range overlaps one on each other replica, and no key is lost everywhere.
+#[tokio::test(start_paused = true)]
+async fn different_ranges_on_all_replicas_are_repaired() {
+    let mut cluster = Cluster::start(3).await;
+    let keys = fill(&cluster, 30, &w(3)).await;
+    let row = |index: usize| cluster.row(&keys[index]);
+    for (node, first, last) in [(0, 0, 14), (1, 10, 24), (2, 20, 29), (2, 0, 4)] {
+        lose_keys(cluster.store(NODES[node]), &row(first), Some(&row(last)), None);
+    }
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(cluster.status(NODES[2]).await.quarantined_ranges, 2);
+    cluster.crash_all(&NODES);
+    cluster.boot_all(&NODES).await;
+    assert_eq!(cluster.status(NODES[2]).await.quarantined_ranges, 2, "after a restart");
+    cluster.release_exchange();
+    sleep(REPAIR).await;
+    assert_nothing_quarantined(&cluster).await;
+    assert_readable(&cluster, &keys, &r(3)).await;
+}
+
+#[tokio::test(start_paused = true)]
+pub async fn range_lost_on_every_replica_is_corrupt_until_the_loss_is_accepted() {
+    for (copies, knows_keys) in [(1, false), (1, true), (3, false), (3, true)] {
+        let mut cluster = Cluster::start_of(3, copies, HintLimits::default()).await;
+        let keys = fill(&cluster, 9, &w(copies)).await;
+        let (first, last) = (cluster.row(&keys[3]), cluster.row(&keys[5]));
+        for owner in cluster.owners(&keys[0]) {
+            match knows_keys {
+                true => cluster.store(owner).lose_rows(Space::Data, &first, Some(&last), None),
+                false => lose_keys(cluster.store(owner), &first, Some(&last), None),
+            }
+        }
+        for _ in 0..2 {
+            for via in NODES {
+                let read = cluster.get(via, &keys[4], &r(1)).await;
+                assert_eq!(read.expect_err("it is lost").code, ErrorCode::Corrupt);
+                let listing = count_keys(&cluster.client(), via, &r(1)).await;
+                assert_eq!(listing.expect_err("it is incomplete").code, ErrorCode::Corrupt);
+                let delete = cluster.delete(via, &keys[4], &blind(), &w(1)).await;
+                assert_eq!(delete.expect_err("it cannot be read").code, ErrorCode::Corrupt);
+                cluster.get(via, &keys[6], &r(1)).await.expect("it is outside the range");
+            }
+            cluster.crash_all(&NODES);
+            cluster.boot_all(&NODES).await;
+            cluster.release_exchange();
+            sleep(REPAIR).await;
+        }
+        let partition = rows::partition_of_data(&first).expect("a data row");
+        let (dumped, _) = cluster.dump(cluster.owners(&keys[0])[0], partition.0, false).await;
+        assert!(dumped.iter().any(|row| row.state.is_none()), "the dump shows the damage");
+        accept_loss(&cluster).await;
+        assert_nothing_quarantined(&cluster).await;
+        assert_readable(&cluster, &[&keys[..3], &keys[6..]].concat(), &r(copies)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+pub async fn listing_includes_keys_whose_records_are_damaged_on_different_replicas() {
+    let cluster = Cluster::start(3).await;
+    let keys = fill(&cluster, 3, &w(3)).await;
+    for (node, key) in NODES.into_iter().zip(&keys) {
+        assert!(cluster.store(node).damage(Space::Data, &cluster.row(key)));
+    }
+    // the first listing meets the damaged record, the second one the quarantined key
+    for node in [NODES, NODES].concat() {
+        assert_eq!(count_keys(&cluster.client(), node, &r(1)).await, Ok(3), "{node}");
+    }
+}
+
+/// The write comes before the repair, and must not make the stale record look current.
+#[tokio::test(start_paused = true)]
+async fn stale_record_that_reappears_does_not_count_or_erase_a_write() {
+    for loses_digests in [false, true] {
+        let cluster = Cluster::start(3).await;
+        cluster.put(NODES[0], "k", "a", &blind(), &w(3)).await.expect("up");
+        let older = cluster.store(NODES[0]).copy();
+        cluster.put(NODES[0], "k", "b", &blind(), &w(3)).await.expect("up");
+        cluster.store(NODES[0]).lose_rows(Space::Data, b"", None, Some(&older));
+        if loses_digests {
+            cluster.store(NODES[0]).lose_rows(Space::Digests, b"", None, Some(&older));
+        }
+        cluster.put(NODES[0], "k", "c", &blind(), &w(3)).await.expect("up");
+        let found = cluster.get(NODES[0], "k", &r(1)).await.expect("two are intact");
+        assert_eq!(values(&found), ["a", "b", "c"]);
+        sleep(REPAIR).await;
+        cluster.assert_whole("k", &["a", "b", "c"]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn increment_on_a_damaged_replica_returns_the_whole_count() {
+    let cluster = Cluster::start(3).await;
+    let counters = Bucket::create(&cluster, Kind::Counter).await;
+    let owners = counters.owners("k");
+    counters.change(owners[1], "k", &once(41), &Said::nothing(), &w(3)).await.expect("up");
+    assert!(cluster.store(owners[0]).damage(Space::Data, &counters.row("k")));
+    let said = Said { returning: true, ..Said::nothing() };
+    let stored = counters.change(owners[0], "k", &once(1), &said, &DEFAULT).await.expect("up");
+    let reading = Reading::decode(&stored.returned.reading).expect("a reading");
+    assert_eq!(reading, Reading::Counter(42));
+}
+
+#[tokio::test(start_paused = true)]
+async fn wiped_replica_does_not_pass_for_an_intact_copy_of_a_lost_range() {
+    let mut cluster = Cluster::start_of(2, 2, HintLimits::default()).await;
+    cluster.put(NODES[0], "k", "v", &blind(), &w(2)).await.expect("up");
+    let row = cluster.row("k");
+    lose_keys(cluster.store(NODES[0]), &row, Some(&row), None);
+    cluster.crash(NODES[1]);
+    cluster.wipe(NODES[1]);
+    cluster.boot(NODES[1]).await;
+    cluster.release_exchange();
+    sleep(2 * REPAIR).await;
+    for via in cluster.up() {
+        let read = cluster.get(via, "k", &r(1)).await;
+        assert_eq!(read.expect_err("both copies are gone").code, ErrorCode::Corrupt);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+pub async fn key_stays_quarantined_if_its_quarantine_row_is_lost() {
+    let mut cluster = Cluster::start_of(1, 1, HintLimits::default()).await;
+    cluster.put(NODES[0], "k", "v", &blind(), &w(1)).await.expect("up");
+    assert!(cluster.store(NODES[0]).damage(Space::Data, &cluster.row("k")));
+    for space in [Space::Quarantine, Space::Meta, Space::Mirror, Space::Quarantine] {
+        let read = cluster.get(NODES[0], "k", &r(1)).await;
+        assert_eq!(read.expect_err("the only copy is damaged").code, ErrorCode::Corrupt);
+        cluster.settle().await;
+        cluster.crash(NODES[0]);
+        cluster.store(NODES[0]).lose_rows(space, b"", None, None);
+        cluster.boot(NODES[0]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+pub async fn loss_of_both_copies_of_the_metadata_is_a_loss_of_memory() {
+    for is_running in [false, true] {
+        let mut cluster = Cluster::start(3).await;
+        let keys = fill(&cluster, 5, &w(3)).await;
+        let incarnation = cluster.status(NODES[0]).await.incarnation;
+        for space in [Space::Meta, Space::Mirror] {
+            cluster.store(NODES[0]).lose_rows(space, rows::LEASE, Some(b"leasf"), None);
+        }
+        if is_running {
+            sleep(Duration::from_secs(5)).await;
+            assert_eq!(Store::damage(cluster.store(NODES[0])), []);
+        }
+        cluster.crash(NODES[0]);
+        cluster.boot(NODES[0]).await;
+        let renewed = cluster.status(NODES[0]).await.incarnation;
+        assert_ne!(renewed, incarnation);
+        cluster.release_exchange();
+        sleep(REPAIR).await;
+        assert_readable(&cluster, &keys, &r(3)).await;
+        cluster.crash(NODES[0]);
+        cluster.boot(NODES[0]).await;
+        assert_eq!(cluster.node(NODES[0]).disk().lost(), None, "the loss is reported once");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_hints_are_no_longer_counted() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.crash(NODES[2]);
+    cluster.put(NODES[0], "k", "v", &blind(), &w(2)).await.expect("two are up");
+    cluster.settle().await;
+    assert_eq!(cluster.status(NODES[0]).await.hints, 1);
+    cluster.store(NODES[0]).lose_rows(Space::Hints, b"", None, None);
+    cluster.boot(NODES[2]).await;
+    cluster.release_exchange();
+    sleep(REPAIR).await;
+    assert_eq!(cluster.status(NODES[0]).await.hints, 0);
+    cluster.assert_whole("k", &["v"]).await;
+}
