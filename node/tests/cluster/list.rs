@@ -244,7 +244,7 @@ async fn a_listing_is_whole_while_the_ring_moves() {
     assert_eq!((named.len(), named), (keys.len(), all));
 }
 
-/// A page belongs to its bucket and its prefix.
+/// A page belongs to its cluster, its bucket and its prefix.
 #[tokio::test(start_paused = true)]
 async fn a_page_of_another_listing_is_refused() {
     let cluster = Cluster::start(5).await;
@@ -253,10 +253,14 @@ async fn a_page_of_another_listing_is_refused() {
     write_all(&bucket, NodeId(1), &names("k", 20)).await;
     write_all(&other, NodeId(1), &names("k", 20)).await;
     let token = page(&bucket, NodeId(1), "k", &Bytes::new(), &r(2), 5).await.expect("up").page;
+    let other_cluster = atoll_ring::ClusterId([0; 16]);
+    let scope = atoll_wire::PageToken::scope(other_cluster, bucket.id);
+    let foreign = atoll_wire::PageToken::first().encode(scope, b"k");
     assert!(!token.is_empty());
     let cases = [
         (&other, "k", token.clone(), "another bucket"),
         (&bucket, "k:", token.clone(), "another prefix"),
+        (&bucket, "k", foreign, "or cluster"),
         (&bucket, "k", Bytes::from_static(b"page 2"), "no page"),
     ];
     for (asked, prefix, token, says) in cases {

@@ -29,6 +29,10 @@ use crate::{
 /// The interval at which [`maintain`] runs.
 const PERIOD: Duration = Duration::from_secs(1);
 
+/// How far an accepted loss raises the floor. The surviving nodes may have missed not only changes,
+/// but also several smaller raises.
+const ACCEPTED_LOSS_GAP: u64 = 10 * RevisionFloor::GAP;
+
 /// Returns the floor above which the next revision of a key must lie.
 ///
 /// # Errors
@@ -50,7 +54,7 @@ pub(crate) async fn before_accepting_loss(replica: &LocalReplica, deadline: Inst
     gossip::pull_all(replica, now + deadline.saturating_duration_since(now) / 3).await;
     let is_covered = replica.steps.mark_covered();
     if !is_covered || replica.steps.heard() > replica.buckets.revision_floor() {
-        raise_after_loss(replica);
+        raise_after_loss(replica, ACCEPTED_LOSS_GAP);
     }
     gossip::tell_all(replica, now + deadline.saturating_duration_since(now) * 2 / 3).await;
 }
@@ -62,7 +66,8 @@ pub(crate) fn for_new_bucket(replica: &LocalReplica, registry: &mut Registry, cr
         && registry.may_have_dropped(&created.name)
         && !mutation::is_on(Mutation::ReuseDroppedRevisions)
     {
-        registry.raise_revision_floor(registry.revision_floor().raised(replica.steps.heard()));
+        let floor = registry.revision_floor().raised(replica.steps.heard(), RevisionFloor::GAP);
+        registry.raise_revision_floor(floor);
     }
 }
 
@@ -71,7 +76,7 @@ pub(crate) fn follow_view(replica: &LocalReplica, before: &View, next: &View) {
     let is_dead = |view: &View, id| view.member(id).is_some_and(|it| it.state == MemberState::Dead);
     let mut members = next.members().iter().map(|member| member.id);
     if replica.buckets.any_strong() && members.any(|id| is_dead(next, id) && !is_dead(before, id)) {
-        raise_after_loss(replica);
+        raise_after_loss(replica, RevisionFloor::GAP);
     }
 }
 
@@ -83,7 +88,7 @@ pub(crate) async fn maintain(replica: Arc<LocalReplica>) {
             let (view, registry) = (replica.cluster.view(), replica.buckets.registry());
             let mut definitions = registry.entries().map(|(_, entry)| &entry.definition);
             if definitions.any(|it| it.kind == Kind::Strong && has_one_owner(&view, it.n)) {
-                raise_after_loss(&replica);
+                raise_after_loss(&replica, RevisionFloor::GAP);
             }
             replica.steps.clear_pending_loss(&replica.disk);
         }
@@ -107,9 +112,10 @@ async fn pull_from_any(replica: &LocalReplica) -> bool {
     futures_util::future::join_all(pulls).await.contains(&true) || others.is_empty()
 }
 
-fn raise_after_loss(replica: &LocalReplica) {
+fn raise_after_loss(replica: &LocalReplica, gap: u64) {
     if !mutation::is_on(Mutation::ReuseLostRevisions) {
-        replica.buckets.change_revision_floor(|known| Some(known.raised(replica.steps.heard())));
+        let step = replica.steps.heard();
+        replica.buckets.change_revision_floor(|known| Some(known.raised(step, gap)));
     }
 }
 

@@ -18,7 +18,7 @@ pub struct RevisionFloor {
 }
 
 impl RevisionFloor {
-    /// How far a running cluster raises the floor above the highest step that it knows of.
+    /// The least by which a running cluster raises the floor above the highest step that it knows of.
     pub const GAP: u64 = 1_000_000_000;
 
     /// How many steps a node takes before it updates the high-water mark.
@@ -37,10 +37,10 @@ impl RevisionFloor {
         self.floor.max(self.high_water)
     }
 
-    /// Returns a floor [`Self::GAP`] above all known steps, including the caller's highest, `step`.
+    /// Returns a floor `gap` above all known steps, including the caller's highest, `step`.
     #[must_use]
-    pub fn raised(self, step: u64) -> Self {
-        RevisionFloor { floor: self.highest().max(step).saturating_add(Self::GAP), ..self }
+    pub fn raised(self, step: u64, gap: u64) -> Self {
+        RevisionFloor { floor: self.highest().max(step).saturating_add(gap), ..self }
     }
 
     /// Merges two values.
