@@ -46,6 +46,8 @@ fn numbers_never_change_their_meaning() {
         (36, "token too old"),
         (37, "transaction aborted"),
         (38, "not a number"),
+        (40, "position lost"),
+        (41, "position trimmed"),
         (100, "write quorum not met"),
         (101, "read quorum not met"),
         (102, "no owner reachable"),
