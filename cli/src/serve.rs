@@ -120,7 +120,7 @@ Examples:
     },
     /// All tokens, without what they are
     List(At),
-    /// Let somebody in no longer; a door that runs follows within two seconds
+    /// Revoke a token, also for open connections and waiting requests
     Revoke {
         /// Whose
         name: String,

@@ -12,7 +12,8 @@
 //! choices = "r 1 w 2"                # defaults of Redis connections; absent: the bucket's
 //! ```
 //!
-//! The door looks at the file every two seconds, so a token that is taken out of it is good for nothing soon after. The cluster itself
+//! A gateway never uses a copy of the file that is older than 100 ms, and a revocation waits that
+//! long before it returns. Tokens are checked again before each reply. The cluster itself
 //! knows nothing of tokens: it sees the certificate of the door, so no token can do what that certificate may not.
 
 use std::{
@@ -31,7 +32,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 /// How often the file is looked at.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// The name of the file beside the profile of the cluster.
 pub const FILE: &str = "http-tokens.toml";
@@ -244,7 +245,7 @@ impl TokenFile {
         Ok(is_good.then_some(token))
     }
 
-    /// Lets the owner of a token in no longer.
+    /// Removes a token, and blocks until no running gateway accepts it.
     ///
     /// # Errors
     /// See [`TokensError`]; there may be none of that name.
@@ -253,7 +254,9 @@ impl TokenFile {
             let before = all.len();
             all.retain(|grant| grant.name != name);
             if all.len() < before { Ok(()) } else { Err(TokensError::Unknown(name.to_owned())) }
-        })
+        })?;
+        std::thread::sleep(LOOK_EVERY);
+        Ok(())
     }
 
     /// One change after the other: whoever changes the file holds the lock of its folder.
@@ -292,7 +295,7 @@ pub struct Tokens {
 struct Known {
     looked: Instant,
     /// Which file it was: it is replaced as a whole.
-    stamp: Option<(u64, SystemTime)>,
+    stamp: Option<(u64, u64, SystemTime)>,
     grants: BTreeMap<String, Arc<Grant>>,
 }
 
@@ -310,12 +313,21 @@ impl Tokens {
 
     /// What a token stands for now; none if nothing.
     pub fn find(&self, token: &str) -> Option<Arc<Grant>> {
+        // whoever measures how long this takes learns of a hash, and not of the token
+        self.find_hash(&hash_of(token))
+    }
+
+    /// Returns the current grant of a token that was found earlier, or `None` if it was revoked.
+    pub(crate) fn find_again(&self, earlier: &Grant) -> Option<Arc<Grant>> {
+        self.find_hash(&earlier.hash)
+    }
+
+    fn find_hash(&self, hash: &str) -> Option<Arc<Grant>> {
         let mut known = self.known.lock();
         if known.looked.elapsed() >= LOOK_EVERY {
             known.look(&self.file);
         }
-        // whoever measures how long this takes learns of a hash, and not of the token
-        let grant = known.grants.get(&hash_of(token));
+        let grant = known.grants.get(hash);
         grant.filter(|grant| !grant.is_over() && !grant.link).cloned()
     }
 
@@ -350,9 +362,9 @@ fn by_hash(grants: Vec<Grant>) -> BTreeMap<String, Arc<Grant>> {
     grants.into_iter().map(|grant| (grant.hash.clone(), Arc::new(grant))).collect()
 }
 
-fn stamp(path: &Path) -> Option<(u64, SystemTime)> {
+fn stamp(path: &Path) -> Option<(u64, u64, SystemTime)> {
     let found = fs::metadata(path).ok()?;
-    Some((found.ino(), found.modified().ok()?))
+    Some((found.ino(), found.len(), found.modified().ok()?))
 }
 
 /// Rights by their words.
@@ -436,8 +448,7 @@ mod tests {
         let again = file.create("shop", Right::Read, patterns(&["*"]), None, "");
         assert!(matches!(again, Err(TokensError::Taken(_))));
         file.revoke("shop").expect("it was there");
-        look_now(&tokens);
-        assert!(tokens.find(&token).is_none());
+        assert!(tokens.find(&token).is_none() && tokens.find_again(&grant).is_none());
         assert!(matches!(file.revoke("shop"), Err(TokensError::Unknown(_))));
     }
 

@@ -181,8 +181,12 @@ impl Door {
             Some(kind) => read_body(&self.bodies, kind, &headers, body).await?,
             None => Brought::default(),
         };
+        // The token may be revoked while the body arrives, or while the cluster answers.
+        let (door, token, name) = (self.clone(), grant.clone(), named.bucket.clone());
+        let check = || guard::check_again(&door.tokens, token.as_deref(), resource.needs, &name);
+        check()?;
         let request = Request { door: self, named, bucket, query, headers, grant, body };
-        match resource.deed {
+        let response = match resource.deed {
             Deed::Read => keys::read(&request).await,
             Deed::Put => keys::put(&request).await,
             Deed::Change => keys::change(&request).await,
@@ -200,7 +204,12 @@ impl Door {
             Deed::Live => Ok("the door runs\n".into_response()),
             Deed::Ready => health::ready(&request).await,
             Deed::OpenApi => Ok(openapi::answer()),
+        };
+        match resource.method {
+            Method::Get => check()?,
+            Method::Put | Method::Post | Method::Delete => check().map_err(Problem::uncertain)?,
         }
+        response
     }
 }
 

@@ -78,15 +78,31 @@ pub(crate) fn grant(
         let detail = "send a token: `Authorization: Bearer TOKEN`. `atoll serve token create NAME` makes one";
         return Err(unauthorized("no token", detail, "Bearer realm=\"atoll\""));
     };
-    let Some(grant) = tokens.find(token) else {
-        let detail = "nobody has this token: it was revoked, or is over, or was never given";
-        let challenge = "Bearer realm=\"atoll\", error=\"invalid_token\"";
-        return Err(unauthorized("unknown token", detail, challenge));
-    };
+    let grant = tokens.find(token).ok_or_else(unknown_token)?;
     if let Some(right) = right {
         check(&grant, right, bucket)?;
     }
     Ok(Some(grant))
+}
+
+/// Checks that the token of a request that has waited is still valid and still meets its needs.
+pub(crate) fn check_again(
+    tokens: &Tokens,
+    earlier: Option<&Grant>,
+    needs: Needs,
+    bucket: &str,
+) -> Result<(), Problem> {
+    let Some(earlier) = earlier else { return Ok(()) };
+    let grant = tokens.find_again(earlier).ok_or_else(unknown_token)?;
+    match needs {
+        Needs::Right(right) => check(&grant, right, bucket),
+        Needs::Nothing | Needs::Token => Ok(()),
+    }
+}
+
+fn unknown_token() -> Problem {
+    let detail = "nobody has this token: it was revoked, or is over, or was never given";
+    unauthorized("unknown token", detail, "Bearer realm=\"atoll\", error=\"invalid_token\"")
 }
 
 /// The token in the cookie of the console. Browsers send it from our own pages only (`SameSite=Strict`), and [`Hosts::check`] sees to the

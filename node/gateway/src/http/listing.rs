@@ -9,7 +9,7 @@ use atoll_output::{
     name::Name,
     object,
 };
-use atoll_wire::limits::LIST_KEYS_MAX;
+use atoll_wire::{Right, limits::LIST_KEYS_MAX};
 use axum::{
     body::Body,
     http::header,
@@ -69,6 +69,9 @@ fn stream_of(request: Request) -> Response {
         let (text, left) = match next(&request, page.as_ref()).await {
             _ if *request.door.closing.borrow() => {
                 (Problem::busy("the door closes").document() + "\n", Left::Nothing)
+            }
+            _ if let Err(refusal) = request.check_right(Right::Read) => {
+                (refusal.document() + "\n", Left::Nothing)
             }
             Err(error) => (Problem::of(Asked::Read, &error).document() + "\n", Left::Nothing),
             Ok(found) => {

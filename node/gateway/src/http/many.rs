@@ -65,7 +65,10 @@ pub(crate) async fn answer(request: Request) -> Result<Response, Problem> {
     let changed: Vec<Response> = changes.buffered(CHANGES_AT_ONCE).collect().await;
     let reads = stream::iter(get).map(move |Text(key)| {
         let one = about(&request, key);
-        async move { keys::read(&one).await.into_response() }
+        async move {
+            let found = keys::read(&one).await;
+            one.check_right(Right::Read).and(found).into_response()
+        }
     });
     let text = |text: &'static str| stream::iter([Body::from(text)]);
     let parts = text(r#"{"schema":"atoll.many/v1","changed":["#)
@@ -113,6 +116,9 @@ impl Many {
 
 impl Change {
     async fn make(self, request: Arc<Request>) -> Response {
+        if let Err(refusal) = request.check_right(Right::Write) {
+            return refusal.into_response();
+        }
         let mut one = about(&request, self.key);
         one.headers.extend(self.context.map(|context| (CONTEXT, context)));
         let outcome = match self.operation {

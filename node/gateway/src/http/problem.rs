@@ -121,6 +121,11 @@ impl Problem {
         self.status.as_u16()
     }
 
+    /// States that the change may have been applied.
+    pub(crate) fn uncertain(self) -> Self {
+        Problem { effect: Some(Effect::Unknown), ..self }
+    }
+
     /// Adds a header.
     pub(crate) fn with(mut self, name: HeaderName, value: HeaderValue) -> Self {
         self.headers.insert(name, value);

@@ -89,8 +89,8 @@ impl Request {
 
     /// Whether its token allows this with its bucket, now.
     pub(crate) fn check_right(&self, right: Right) -> Result<(), Problem> {
-        guard::grant(&self.door.tokens, &self.headers, Needs::Right(right), &self.named.bucket)
-            .map(drop)
+        let (tokens, grant) = (&self.door.tokens, self.grant.as_deref());
+        guard::check_again(tokens, grant, Needs::Right(right), &self.named.bucket)
     }
 
     /// The node that is asked about, which must be a member.

@@ -112,7 +112,34 @@ impl<'a> Session<'a> {
     }
 
     pub(crate) async fn run_on_data(&self, call: Call) -> Result<Reply> {
-        self.store(&call).await?.run(&call).await
+        self.while_permitted(call.command.right(), async {
+            self.store(&call).await?.run(&call).await
+        })
+        .await
+    }
+
+    /// Checks the token before and after `work`, since it may be revoked while a command waits.
+    async fn while_permitted<T>(
+        &self,
+        right: Option<Right>,
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        self.check_again(right)?;
+        let outcome = work.await;
+        match self.check_again(right) {
+            Ok(()) => outcome,
+            Err(refusal) if right > Some(Right::Read) => Err(Error::uncertain(refusal.0)),
+            Err(refusal) => Err(refusal),
+        }
+    }
+
+    fn check_again(&self, right: Option<Right>) -> Result<()> {
+        let grant = self.login.as_ref().and_then(|(_, grant)| self.door.tokens.find_again(grant));
+        let (grant, bucket) = (grant.ok_or(Error::NO_AUTH)?, &self.door.databases[self.database]);
+        match right.filter(|right| !grant.allows(*right, bucket)) {
+            None => Ok(()),
+            Some(right) => Err(not_permitted(&grant, right, bucket)),
+        }
     }
 
     /// Runs or queues what [`Session::admit`] returned, while no other command of the connection runs.
@@ -130,7 +157,8 @@ impl<'a> Session<'a> {
             Action::Stateless(run) => run(call.arguments()),
             Action::Data(..) => self.run_on_data(call).await,
             Action::Listing(listing) => {
-                listing.run(&self.store(&call).await?, call.arguments()).await
+                let run = async { listing.run(&self.store(&call).await?, call.arguments()).await };
+                self.while_permitted(call.command.right(), run).await
             }
             Action::Transaction(step) => self.transaction(step, &call).await,
         }
@@ -166,8 +194,10 @@ impl<'a> Session<'a> {
                 let multi = multi.ok_or(Error::new(
                     "EXECABORT Transaction discarded because of previous errors.",
                 ))?;
-                let replies =
-                    self.strong_store(call).await?.transact(&multi.calls, &watched).await?;
+                let right = multi.calls.iter().filter_map(|call| call.command.right()).max();
+                let run =
+                    async { self.strong_store(call).await?.transact(&multi.calls, &watched).await };
+                let replies = self.while_permitted(right, run).await?;
                 Ok(replies.map_or(Reply::NullArray, Reply::array))
             }
         }
