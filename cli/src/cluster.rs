@@ -37,7 +37,9 @@ mod credentials;
 mod join;
 mod readdress;
 mod recover;
+mod removals;
 pub mod restore;
+pub mod restore_access;
 mod today;
 mod token;
 
@@ -108,8 +110,11 @@ Whoever is no operator is shown their own grants.")]
     Grants {
         /// Only of this user or role
         who: Option<Principal>,
+        /// After a restore: accept these grants and revocations, and serve users again
+        #[arg(long, conflicts_with = "who")]
+        confirm: bool,
     },
-    /// Certificates are good for nothing from now on, and open connections end
+    /// Revoke certificates and close their connections
     Revoke(access::RevokeArgs),
     /// Let one node in: write the file with which it joins
     Token(token::TokenArgs),
@@ -371,7 +376,12 @@ pub async fn run(command: ClusterCommand, cluster: Option<&str>, format: Format)
         ClusterCommand::Users(args) => access::users(args, cluster, format).boxed_local().await,
         ClusterCommand::Grant(args) => access::grant(args, cluster, format).boxed_local().await,
         ClusterCommand::Ungrant(args) => access::ungrant(args, cluster, format).boxed_local().await,
-        ClusterCommand::Grants { who } => access::show(who, cluster, format).boxed_local().await,
+        ClusterCommand::Grants { confirm: true, .. } => {
+            access::confirm(cluster, format).boxed_local().await
+        }
+        ClusterCommand::Grants { who, .. } => {
+            access::show(who, cluster, format).boxed_local().await
+        }
         ClusterCommand::Revoke(args) => access::revoke(args, cluster, format).boxed_local().await,
         ClusterCommand::Token(args) => token::run(args, cluster, format).boxed_local().await,
         ClusterCommand::Join(args) => join::run(args, cluster, format).boxed_local().await,
@@ -482,8 +492,8 @@ async fn client_cert(args: ClientCertArgs, cluster: Option<&str>, format: Format
     let ClientCertArgs { folder, name, role, days, out } = args;
     let valid = Valid::days(days)?;
     let credentials = Cluster::open(&folder)?;
-    let made = credentials.issue_user(&name, role.roles(), valid, out.as_deref())?;
-    today::name_nodes(&credentials, &made, cluster).await?;
+    let issue = || Ok(credentials.issue_user(&name, role.roles(), valid, out.as_deref())?);
+    let made = today::issue_and_try(&credentials, cluster, issue).await?;
     let (profile, expires) = (made.join(PROFILE), expires_in(days));
     let document = object! {
         schema: "atoll.cluster-client-cert/v1",
@@ -511,19 +521,16 @@ async fn renew(args: RenewArgs, at: Option<&str>, format: Format) -> Result<()> 
             .hint(format!("there are {known}")));
     }
     let issued = cluster.issued()?;
-    let is_user = |one: &&Issued| !one.roles.contains(Role::Node) && names.contains(&one.name);
-    let access = match issued.iter().any(|one| is_user(&one)) || new_keys {
-        true => access::access_of(&cluster, at).await,
-        false => None,
-    };
-    let is_revoked =
-        |one: &Issued| access.as_ref().is_some_and(|access| access::is_revoked(access, one));
-    if !new_keys && access.is_none() && issued.iter().any(|one| is_user(&one)) {
+    let has_users =
+        issued.iter().any(|one| !one.roles.contains(Role::Node) && names.contains(&one.name));
+    if (has_users || new_keys) && access::access_of(&cluster, at).await.is_none() {
         output::warn(
-            "the cluster does not answer, so users who were revoked are renewed, too: look at `atoll cluster grants` before you hand \
-             these out",
+            "the cluster does not answer, so only the revocations recorded in this folder are \
+             known; check `atoll cluster users` before you hand these certificates out",
         );
     }
+    let access = removals::load_near(&cluster.authority_key(), cluster.view().cluster());
+    let is_revoked = |one: &Issued| one.is_revoked(&access);
     // whoever else has the key of somebody who was revoked would be let in again
     let last = |name: &String| issued.iter().rfind(|one| one.name == *name);
     let (kept_out, names): (Vec<String>, Vec<String>) =

@@ -43,6 +43,7 @@ pub mod coverage;
 pub mod cut;
 pub mod file;
 pub mod restore;
+pub mod restore_access;
 pub mod revision_floor;
 mod scan;
 pub mod set;

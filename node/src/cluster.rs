@@ -20,6 +20,7 @@ use crate::{
     threads::Scope,
 };
 
+pub(crate) mod access_barrier;
 pub(crate) mod authorization;
 pub(crate) mod batch;
 pub(crate) mod catch_up;

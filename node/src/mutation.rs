@@ -9,6 +9,16 @@ use atoll_antientropy::{Context, Operation, Refused, Stamp, State};
 /// One deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Mutation {
+    /// A request with a revoked certificate is served.
+    IgnoreRevocation,
+    /// Access is checked when a request arrives, and not again while it waits.
+    CheckAccessOnce,
+    /// Data is sent to a peer that may have missed a removal of access.
+    SkipAccessBarrier,
+    /// A node that has lost its disk serves users before it has heard a peer's grants.
+    TrustLostAccess,
+    /// Users are served after a restore whose grants no operator has confirmed.
+    IgnoreSuspension,
     /// A write is acknowledged as fsynced and is not.
     SkipFsync,
     /// After a start counters are given again from the beginning of their lease.
@@ -177,7 +187,12 @@ pub enum Mutation {
 
 impl Mutation {
     /// All of them.
-    pub const ALL: [Mutation; 82] = [
+    pub const ALL: [Mutation; 87] = [
+        Mutation::IgnoreRevocation,
+        Mutation::CheckAccessOnce,
+        Mutation::SkipAccessBarrier,
+        Mutation::TrustLostAccess,
+        Mutation::IgnoreSuspension,
         Mutation::SkipFsync,
         Mutation::ReuseDot,
         Mutation::DotOutsideTurn,

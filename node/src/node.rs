@@ -26,7 +26,7 @@ use crate::{
     audit::AuditLog,
     backup::Backups,
     clock::Clock,
-    cluster::Cluster,
+    cluster::{Cluster, access_barrier::AccessBarrier},
     collection::{
         self, Collection,
         catch_up::{self, Compare},
@@ -54,6 +54,7 @@ use crate::{
     threads::Scope,
 };
 
+mod access;
 mod heartbeat;
 mod requests;
 mod status;
@@ -100,6 +101,7 @@ pub struct Node {
     cluster: Arc<Cluster>,
     replica: Arc<LocalReplica>,
     permissions: Arc<Permissions>,
+    access_barrier: AccessBarrier,
     membership: Arc<Membership>,
     strong: Arc<Strong>,
     coordinator: Arc<Coordinator>,
@@ -148,11 +150,12 @@ impl Node {
         let activity = Arc::new(Activity::new(clock.now()));
 
         // Each subsystem is built from the ones before it.
+        let access_barrier = AccessBarrier::new(transport, view.bucket_n());
         let cluster = Arc::new(Cluster::open(
             id,
             view,
             secret,
-            transport,
+            Arc::new(access_barrier.clone()),
             disk.clone(),
             clock.clone(),
             parts.clock_bound,
@@ -169,6 +172,10 @@ impl Node {
             parts.recovery_delay,
         )?);
         let load_shedder = Arc::new(LoadShedder::new(&*clock));
+        replica.buckets.attach(access_barrier.clone());
+        if replica.lifecycle.knew_of_loss() && !cluster.others().is_empty() {
+            replica.buckets.distrust_access();
+        }
         let permissions = Arc::new(Permissions::new(replica.buckets.clone()));
         let strong = Arc::new(Strong::new(
             replica.clone(),
@@ -206,6 +213,7 @@ impl Node {
             cluster,
             replica,
             permissions,
+            access_barrier,
             strong,
             coordinator,
             backups,

@@ -48,6 +48,7 @@ use crate::{
 };
 
 pub(crate) mod recovery;
+mod removals;
 
 /// Why a node did not start, or had to stop.
 #[derive(Debug, thiserror::Error)]
@@ -236,6 +237,8 @@ async fn serve(
     .await
     .map_err(|error| storage_failed(store.clone(), error))?;
     directory.settle()?;
+    let applied = removals::apply_and_follow(&node, &config).await;
+    applied.map_err(|error| storage_failed(store.clone(), error))?;
     peers.obey(node.access());
     match AuditLog::open(directory.audit(), config.node) {
         Ok(log) => node.audit_in(log),

@@ -10,10 +10,11 @@ use std::{
 };
 
 use atoll_client::NodeId;
-use atoll_node::backup::set::BackupSet;
+use atoll_node::backup::{restore_access, set::BackupSet};
 use atoll_pki::{Cluster, Valid};
 use clap::{Args, ValueHint};
 
+use super::removals;
 use crate::{
     exit::{Failed, Result},
     output::{self, Format, cells, object},
@@ -72,7 +73,15 @@ pub fn run(args: CredentialsArgs, format: Format) -> Result<()> {
         return Err(refused(what));
     }
     let view = view.at(|node| moved.get(&node).copied());
+    // The new certificates must list all revocations, and the new hosts must apply them.
+    let mut removed = removals::load_near(&cluster.authority_key(), own);
+    removed.join(&restore_access::in_backup(&set));
+    removals::save_in(&args.folder, own, &removed);
     let cluster = cluster.once_more(&args.out, view, valid)?;
+    let nodes = cluster.view().members().iter().map(|member| cluster.node_folder(member.id));
+    for folder in nodes.chain([args.out.clone()]) {
+        removals::save_in(&folder, own, &removed);
+    }
     say(&args.out, &cluster, format);
     Ok(())
 }

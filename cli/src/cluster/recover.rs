@@ -18,6 +18,7 @@ use atoll_node::{
 use atoll_output::ring::{frozen, in_words};
 use clap::{Args, ValueHint};
 
+use super::{removals, restore_access::Report};
 use crate::{
     change::{ANSWER_LIMIT, ask, statuses},
     exit::{Exit, Failed, Result},
@@ -71,8 +72,13 @@ pub async fn run(args: &RecoverArgs, cluster: Option<&str>, format: Format) -> R
         client.close().await;
         objection?;
     }
-    let recovery = Recovery::open(config, profile.cluster).map_err(|error| failed(from, &error))?;
+    let recovery =
+        Recovery::open(config.clone(), profile.cluster).map_err(|error| failed(from, &error))?;
     let epoch = recovery.view().epoch();
+    let mut access = recovery.access().map_err(|error| failed(from, &error))?;
+    for file in [&profile.certificate, &config.key] {
+        access.join(&removals::load_near(file, profile.cluster));
+    }
     if let Ok(client) = Client::connect(&profile).await {
         let view = Arc::new(client).refresh(ANSWER_LIMIT).await;
         if view.epoch() > epoch {
@@ -90,9 +96,15 @@ pub async fn run(args: &RecoverArgs, cluster: Option<&str>, format: Format) -> R
         profile.cluster,
         if others.is_empty() { "anybody else".into() } else { others.join(", ") },
     );
+    eprintln!(
+        "Revocations and ungrants that only lost nodes had, and that are not recorded on this host, \
+         are undone too. {from} would have:\n{}",
+        Report::of(&access, &config).lines()
+    );
     if !args.yes && ask(&format!("Type {from} to do it: "))?.trim() != from.to_string() {
         return Err(Failed::new(Exit::Other, "nothing was changed"));
     }
+    recovery.apply_removals(&access).await.map_err(|error| failed(from, &error))?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     let epoch = recovery.commit(u64::try_from(now).unwrap_or(u64::MAX)).await;
     let epoch = epoch.map_err(|error| failed(from, &error))?;

@@ -23,9 +23,14 @@ use atoll_node::{
     },
     storage::directory::{Directory, DirectoryError},
 };
+use atoll_wire::Access;
 use clap::{Args, ValueHint};
 use indicatif::{ProgressBar, ProgressStyle};
 
+use super::{
+    access::known_to_nodes,
+    restore_access::{AccessArgs, Later, Report},
+};
 use crate::{
     change::{ANSWER_LIMIT, is_heard, statuses},
     exit::{Failed, Result},
@@ -50,6 +55,9 @@ to each host its folder of them:
 A testnet, all its nodes; if it is not there any more, it is made anew at free ports:
   atoll cluster restore atoll-2026-12-20-100509 && atoll testnet up
 
+Revocations and ungrants made since the backup are kept if the old data or a removed-access-* file has them. If a whole
+cluster is restored without its old data, only operators are served until `atoll cluster grants --confirm`.
+
 The backup is verified first. Nothing is overwritten: data that is there is a reason to refuse, and with
 --set-aside it is moved away, not removed.
 A host needs of the backup the file of its node, backup.toml and view.json. More: docs/backup.md")]
@@ -73,6 +81,10 @@ pub struct RestoreArgs {
     /// Move data that is there out of the way, beside the data directory
     #[arg(long)]
     pub set_aside: bool,
+
+    /// The options that concern grants and revocations
+    #[command(flatten)]
+    pub access: AccessArgs,
 
     /// When the whole cluster is restored, continue above this revision, log offset or fencing
     /// token. Needed if an earlier restore left no record here and its clock may have been ahead
@@ -113,12 +125,18 @@ async fn one_node(args: &RestoreArgs, set: &BackupSet, path: &Path, format: Form
     check(set, &config, extent, args.set_aside)?;
     let files = if args.whole_cluster { Files::Present } else { Files::Only };
     verify(set, files(config.node))?;
-    ask_the_others(set, &config, extent).await?;
+    let of_others = ask_the_others(set, &config, extent).await?;
+    let later = Later::collect(set, std::slice::from_ref(&config), &args.access)?;
+    let mut access = match extent {
+        Extent::OneNode => later.access,
+        Extent::WholeCluster => later.for_whole_cluster(set, &args.access),
+    };
+    access.join(&of_others);
     make_room(&config, args.set_aside)?;
     if args.whole_cluster {
         expect_data(&config)?;
     }
-    let restored = restore(set, &config, extent, args).await?;
+    let restored = restore(set, &config, extent, args, &access).await?;
     let done = vec![(config, restored)];
     say(set, None, &done, format);
     if format == Format::Table {
@@ -133,8 +151,8 @@ async fn one_node(args: &RestoreArgs, set: &BackupSet, path: &Path, format: Form
     Ok(())
 }
 
-/// Whether the others live, asked as the node that comes back.
-async fn ask_the_others(set: &BackupSet, config: &NodeConfig, extent: Extent) -> Result<()> {
+/// Whether the others live, asked as the node that comes back. Returns their access state.
+async fn ask_the_others(set: &BackupSet, config: &NodeConfig, extent: Extent) -> Result<Access> {
     let node = config.node;
     let plan = Restore::plan(set, config, extent).map_err(|error| failed(node, &error))?;
     let profile = Profile {
@@ -149,7 +167,7 @@ async fn ask_the_others(set: &BackupSet, config: &NodeConfig, extent: Extent) ->
         Ok(client) => Arc::new(client),
         Err(atoll_client::ConnectError::Unreachable { .. }) => {
             return match extent {
-                Extent::WholeCluster => Ok(()),
+                Extent::WholeCluster => Ok(Access::default()),
                 Extent::OneNode => Err(refused("no other node answers".into()).hint(
                     "start the others first; if every node is lost, restore all of them: --whole-cluster",
                 )),
@@ -158,7 +176,7 @@ async fn ask_the_others(set: &BackupSet, config: &NodeConfig, extent: Extent) ->
         Err(error) => return Err(refused(error.to_string())),
     };
     let view = client.refresh(ANSWER_LIMIT).await;
-    let statuses = statuses(&client, &view).await;
+    let (statuses, access) = tokio::join!(statuses(&client, &view), known_to_nodes(&client));
     client.close().await;
     if let Some(since) = view.removed_since(node) {
         let what = format!("{node} was removed from the ring in epoch {since}, after the backup");
@@ -176,7 +194,7 @@ async fn ask_the_others(set: &BackupSet, config: &NodeConfig, extent: Extent) ->
             let what = format!("{living} runs: not every node is lost");
             Err(refused(what).hint("the same without --whole-cluster: the others tell it the rest"))
         }
-        (Extent::WholeCluster | Extent::OneNode, _) => Ok(()),
+        (Extent::WholeCluster | Extent::OneNode, _) => Ok(access),
     }
 }
 
@@ -247,6 +265,7 @@ pub async fn restore(
     config: &NodeConfig,
     extent: Extent,
     args: &RestoreArgs,
+    access: &Access,
 ) -> Result<Restored> {
     let node = config.node;
     let style =
@@ -255,7 +274,7 @@ pub async fn restore(
     let progress = ProgressBar::new(rows).with_style(style.expect("a good template"));
     progress.set_message(node.to_string());
     let restored = async {
-        let plan = Restore::plan(set, config, extent)?;
+        let plan = Restore::plan(set, config, extent)?.with_access(access.clone());
         let plan = plan.above_revision(args.highest_revision.unwrap_or(0));
         plan.run(|rows| progress.set_position(rows)).await
     };
@@ -290,6 +309,7 @@ pub fn say(
              again on other hosts, pass --highest-revision {floor}"
         ));
     }
+    let access = done.first().map(|(config, restored)| Report::of(&restored.access, config));
     let document = object! {
         schema: "atoll.cluster-restore/v1",
         cluster: manifest.cluster.to_string(),
@@ -297,6 +317,7 @@ pub fn say(
         ?testnet: testnet,
         ?revision_floor: revision_floor,
         nodes: nodes.collect::<Vec<_>>(),
+        access: &access,
     };
     let names: Vec<String> = done.iter().map(|(config, _)| config.node.to_string()).collect();
     let rows: u64 = done.iter().map(|(_, restored)| restored.rows).sum();
@@ -306,7 +327,9 @@ pub fn say(
         Some(floor) => format!("{said}; revisions and log offsets continue above {floor}"),
         None => said,
     };
+    let said = access.iter().fold(said, |said, access| format!("{said}\n{}", access.lines()));
     output::answer(format, &document, names.join("\n"), said);
+    access.iter().for_each(Report::warn_if_suspended);
 }
 
 /// Returns an error that states that nothing was restored.

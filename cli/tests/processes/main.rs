@@ -35,6 +35,7 @@ mod positions;
 mod redis;
 mod refusals;
 mod remains;
+mod removed_access;
 mod repair;
 mod reports;
 mod selectors;

@@ -21,11 +21,12 @@ use std::{
 
 use atoll_ring::{ClusterId, Epoch, NodeId, View};
 use atoll_transport::small_file::{self, VIEW_BYTES_MAX};
-use atoll_wire::Ack;
+use atoll_wire::{Access, Ack};
 use bytes::Bytes;
 
 use super::{
     file::FileError,
+    restore_access,
     revision_floor::{self, RaisedFloor},
     set::{BackupSet, Row},
 };
@@ -51,8 +52,10 @@ pub enum Extent {
 }
 
 /// A node that can start.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restored {
+    /// The grants and revocations that it starts with.
+    pub access: Access,
     /// Rows written.
     pub rows: u64,
     /// The epoch of its view.
@@ -146,6 +149,8 @@ pub struct Restore<'a> {
     /// The backup's, with the addresses of now.
     view: View,
     highest_revision: u64,
+    /// Changes of access since the backup.
+    later_access: Access,
 }
 
 impl<'a> Restore<'a> {
@@ -183,13 +188,26 @@ impl<'a> Restore<'a> {
         if found != Some(listen) && (extent == Extent::WholeCluster || found.is_none()) {
             return Err(RestoreError::Address { node, listen, found });
         }
-        Ok(Restore { set, config, extent, view, highest_revision: 0 })
+        Ok(Restore {
+            set,
+            config,
+            extent,
+            view,
+            highest_revision: 0,
+            later_access: Access::default(),
+        })
     }
 
     /// Makes a whole-cluster restore continue above this revision or log offset.
     #[must_use]
     pub fn above_revision(self, highest_revision: u64) -> Self {
         Restore { highest_revision, ..self }
+    }
+
+    /// Sets the access state to join into that of the backup. See [`restore_access`].
+    #[must_use]
+    pub fn with_access(self, later_access: Access) -> Self {
+        Restore { later_access, ..self }
     }
 
     /// The ring as the node will know it, before anything is changed for a cluster that begins again.
@@ -251,13 +269,19 @@ impl<'a> Restore<'a> {
                 Some(revision_floor::raise(set, config, self.highest_revision, &disk).await)
             }
         };
+        let access = restore_access::merge(&disk, &self.later_access).await;
         let why = format!("restored from the backup of {}", set.manifest().taken);
         let lost = meta::write(Bytes::from_static(rows::LOST), why.as_bytes());
         let noted = disk.write(vec![lost], Ack::Durable).done().await;
         disk.close();
         tokio::task::spawn_blocking(move || writer.join()).await.ok();
         noted?;
-        Ok(Restored { rows, epoch: epoch?, revision_floor: revision_floor.transpose()? })
+        Ok(Restored {
+            rows,
+            epoch: epoch?,
+            access: access?,
+            revision_floor: revision_floor.transpose()?,
+        })
     }
 
     /// The ring of a cluster in which every node has lost what it did since the backup.

@@ -64,6 +64,7 @@ pub(super) async fn watch(node: Arc<Node>, peer: NodeId) {
         let pause = if node.cluster.failure_detector.is_up(peer) {
             PING_EVERY
         } else {
+            node.access_barrier.forget(peer);
             PING_EVERY_WHILE_DOWN
         };
         tokio::select! { biased;

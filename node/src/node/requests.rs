@@ -60,6 +60,10 @@ impl Handler for Node {
         self.replica.buckets.access().subscribe()
     }
 
+    fn connected(&self, who: &Holder) {
+        self.permissions.note_connected(who);
+    }
+
     fn turned_away(&self, who: &Holder, from: SocketAddr, why: &str) {
         tracing::debug!(who = who.name, %from, why, "turned away");
         if let Some(log) = self.permissions.audit() {
@@ -69,17 +73,20 @@ impl Handler for Node {
 
     fn handle(self: Arc<Self>, caller: Caller, envelope: Envelope, request: Request) -> Answer {
         let scope = self.cluster.scope_of_request(envelope.bucket, &request);
-        let answer = scope.run(|| {
+        scope.run(|| {
             self.meet(&caller, &envelope);
-            match self.permissions.audit() {
-                None => self.judge(caller, envelope, request),
-                Some(_) => self.judge_and_note(caller, envelope, request),
-            }
-        });
-        match answer {
-            Answer::Now(_) => answer,
-            Answer::Later(reply) => Answer::Later(Box::pin(scope.around(reply))),
-        }
+            let node = self.clone();
+            self.with_access_checks(
+                scope,
+                caller,
+                envelope,
+                request,
+                |caller, envelope, request| match node.permissions.audit() {
+                    None => node.judge(caller, envelope, request),
+                    Some(_) => node.judge_and_note(caller, envelope, request),
+                },
+            )
+        })
     }
 }
 

@@ -17,14 +17,16 @@
 
 use std::{
     collections::BTreeSet,
+    convert::Infallible,
     ops::Range,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
 use atoll_antientropy::Kind;
+use atoll_ring::NodeId;
 use atoll_wire::{
     Access, Ack, BucketId, ErrorCode, Failure,
     bucket::{Entry, Registry, RevisionFloor},
@@ -34,6 +36,8 @@ use parking_lot::RwLock;
 use tokio::sync::{Notify, watch};
 
 use crate::{
+    cluster::access_barrier::AccessBarrier,
+    mutation::{self, Mutation},
     storage::{
         Space, StoreError, Write,
         commit::{Disk, Ticket},
@@ -52,6 +56,10 @@ pub(crate) struct Buckets {
     state: RwLock<State>,
     /// Who may use them, as the registry has it.
     access: watch::Sender<Arc<Access>>,
+    /// Receives each change of `access`.
+    barrier: OnceLock<AccessBarrier>,
+    /// True from a start after data loss until a peer has sent its grants and revocations.
+    is_access_stale: AtomicBool,
     /// Whether any are strong: most nodes need not look further.
     any_strong: AtomicBool,
     /// The registry's revision floor, which every change of a strong key reads.
@@ -119,7 +127,41 @@ impl Buckets {
         let any_strong = AtomicBool::new(has_strong(&registry));
         let state =
             RwLock::new(State { copies: all_copies(&registry), registry, digest, stored_floor });
-        Ok(Buckets { disk, state, access, any_strong, revision_floor, dropped, gossip })
+        let (barrier, is_access_stale) = (OnceLock::new(), AtomicBool::new(false));
+        Ok(Buckets {
+            disk,
+            state,
+            access,
+            barrier,
+            is_access_stale,
+            any_strong,
+            revision_floor,
+            dropped,
+            gossip,
+        })
+    }
+
+    /// Keeps `barrier` informed of the access state from now on.
+    pub(crate) fn attach(&self, barrier: AccessBarrier) {
+        self.barrier.get_or_init(|| barrier).require(&self.access.borrow());
+    }
+
+    /// Records that removals of access may have been lost, until a peer has been heard.
+    pub(crate) fn distrust_access(&self) {
+        self.is_access_stale.store(!mutation::is_on(Mutation::TrustLostAccess), Ordering::Relaxed);
+    }
+
+    /// Returns true if the node has lost data and has not heard a peer's access state since.
+    pub(crate) fn is_access_stale(&self) -> bool {
+        self.is_access_stale.load(Ordering::Relaxed)
+    }
+
+    /// Records that a peer has the same registry as this node.
+    fn note_in_sync(&self, peer: NodeId) {
+        self.is_access_stale.store(false, Ordering::Relaxed);
+        if let Some(barrier) = self.barrier.get() {
+            barrier.confirm(peer);
+        }
     }
 
     /// Who may use the buckets, as it changes.
@@ -216,13 +258,22 @@ impl Buckets {
         self.read(|state| state.registry.clone())
     }
 
-    /// Takes over what another node knows, but no revocations of a time to come. The ticket is good when it is on stable storage
-    /// here.
-    pub(crate) fn join(&self, mut other: Registry, now_ms: u64) -> Ticket {
-        other.set_access(Access::clone(other.access()).until(now_ms));
+    /// Takes over what another node knows. The ticket is good when it is on stable storage here.
+    pub(crate) fn join(&self, other: &Registry) -> Ticket {
         let mut state = self.state.write();
-        let changed = state.registry.join(&other);
-        self.keep(&mut state, &changed)
+        let changed = state.registry.join(other);
+        let kept = self.keep(&mut state, &changed);
+        self.is_access_stale.store(false, Ordering::Relaxed);
+        kept
+    }
+
+    /// Joins an access state into this node's. The ticket completes when the result is durable.
+    pub(crate) fn join_access(&self, other: &Access) -> Ticket {
+        let Ok((_, kept)) = self.change_access(|access| {
+            access.join(other);
+            Ok::<_, Infallible>(true)
+        });
+        kept
     }
 
     /// Changes who may do what. The ticket is good when that is on stable storage.
@@ -275,6 +326,7 @@ impl Buckets {
         }
         let mut writes = Vec::with_capacity(changed.len() + 1);
         if access_changed {
+            self.barrier.get().inspect(|barrier| barrier.require(&access));
             writes.push(meta::write(Bytes::from_static(rows::ACCESS), &access.encode()));
         }
         if floor_changed {

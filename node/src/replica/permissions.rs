@@ -5,18 +5,23 @@
 //! is missing, and comes before anything is looked up: it never tells whether a key exists.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, OnceLock},
 };
 
+use atoll_ring::NodeId;
 use atoll_transport::{Caller, Holder};
 use atoll_wire::{
     Access, AccessChange, BucketId, Certificates, Change, ErrorCode, Failure, Grant, Granted,
-    Right, Role, Write, limits::RETIRED_BUCKETS_MAX,
+    Revocation, Right, Role, Write, limits::RETIRED_BUCKETS_MAX,
 };
 use parking_lot::Mutex;
 
-use crate::{audit::AuditLog, replica::buckets::Buckets};
+use crate::{
+    audit::AuditLog,
+    mutation::{self, Mutation},
+    replica::buckets::Buckets,
+};
 
 /// So many answers are remembered; then all are forgotten. Each takes about 50 bytes.
 const REMEMBERED_MAX: usize = 1 << 14;
@@ -30,13 +35,51 @@ pub(crate) struct Permissions {
     buckets: Arc<Buckets>,
     /// What users may do with buckets, as far as it was asked for since the grants changed.
     remembered: Mutex<Remembered>,
+    /// The names and serial numbers of the certificates that have connected since the start.
+    connected: Mutex<BTreeSet<Certificates>>,
     /// Set only if the node runs as its own process.
     audit: OnceLock<AuditLog>,
 }
 
 impl Permissions {
     pub(crate) fn new(buckets: Arc<Buckets>) -> Self {
-        Permissions { buckets, remembered: Mutex::default(), audit: OnceLock::new() }
+        let (remembered, connected) = Default::default();
+        Permissions { buckets, remembered, connected, audit: OnceLock::new() }
+    }
+
+    /// Remembers a certificate, so that revoking it is not taken for a typo.
+    pub(crate) fn note_connected(&self, who: &Holder) {
+        let mut connected = self.connected.lock();
+        if connected.len() < REMEMBERED_MAX {
+            connected.insert(Certificates::One(who.serial));
+            connected
+                .extend(who.names().filter_map(|name| name.parse().map(Certificates::Of).ok()));
+        }
+    }
+
+    /// Returns true if these certificates have connected, or occur in a grant or a revocation.
+    fn knows(&self, certificates: &Certificates) -> bool {
+        let access = self.buckets.access().borrow().clone();
+        let names_it = |grant: &Grant| Certificates::Of(grant.to.clone()) == *certificates;
+        self.connected.lock().contains(certificates)
+            || access.grants().chain(access.removed_grants()).any(names_it)
+            || access.revoked().any(|(revoked, _)| revoked == *certificates)
+    }
+
+    /// Refuses users while the grants and revocations on this node may be out of date.
+    fn check_current(&self, access: &Access) -> Result<(), Failure> {
+        if access.is_suspended() && !mutation::is_on(Mutation::IgnoreSuspension) {
+            let detail = "access is suspended because the cluster was restored from a backup; an \
+                          operator must review the grants and run: atoll cluster grants --confirm";
+            return Err(Failure::refused(ErrorCode::NotPermitted, detail));
+        }
+        if self.buckets.is_access_stale() {
+            let detail = "this node has lost data and serves users only after another node has \
+                          sent it the current grants and revocations";
+            let failure = Failure::refused(ErrorCode::Rising, detail);
+            return Err(Failure { retry_after_ms: 1000, ..failure });
+        }
+        Ok(())
     }
 
     /// Notes what operators do, and who is refused, from now on.
@@ -62,6 +105,20 @@ struct Remembered {
     rights: BTreeMap<(u128, BucketId), Option<Right>>,
 }
 
+/// Refuses a revoked certificate. The transport also closes its connections, but not at once.
+pub(crate) fn check_certificate(permissions: &Permissions, caller: &Caller) -> Result<(), Failure> {
+    let is_revoked = caller.holder.is_revoked(&permissions.buckets.access().borrow());
+    if !is_revoked || mutation::is_on(Mutation::IgnoreRevocation) {
+        return Ok(());
+    }
+    let name = &caller.holder.name;
+    let detail = format!(
+        "the certificate of {name} was revoked; an operator can issue a new one: atoll cluster \
+         client-cert DIR --name {name}"
+    );
+    Err(Failure::refused(ErrorCode::NotPermitted, detail))
+}
+
 /// Whether this user may do this with a bucket. Nodes act for users whom others have let in.
 pub(crate) fn may(
     permissions: &Permissions,
@@ -74,6 +131,7 @@ pub(crate) fn may(
         return Ok(());
     }
     let access = permissions.buckets.access().borrow().clone();
+    permissions.check_current(&access)?;
     let mut remembered = permissions.remembered.lock();
     if !Arc::ptr_eq(&remembered.by, &access) || remembered.rights.len() >= REMEMBERED_MAX {
         *remembered = Remembered { by: access.clone(), rights: BTreeMap::new() };
@@ -82,7 +140,10 @@ pub(crate) fn may(
         return Ok(()); // nearly always
     }
     let Some(entry) = permissions.buckets.known(bucket) else {
-        return Ok(()); // one that nobody knows is refused as such
+        // Refused here, because the bucket may become known before the request runs.
+        permissions.buckets.living(bucket)?;
+        drop(remembered);
+        return may(permissions, caller, right, bucket);
     };
     let name = entry.definition.name.as_str();
     let held = access.right(&who.name, name);
@@ -103,7 +164,9 @@ pub(crate) fn may_change(
     permissions: &Permissions,
     caller: &Caller,
     change: &Change,
+    me: NodeId,
 ) -> Result<(), Failure> {
+    check_certificate(permissions, caller)?;
     let who = &caller.holder;
     match change {
         Change::Join => Ok(()),
@@ -114,6 +177,7 @@ pub(crate) fn may_change(
         Change::Create(wanted) => {
             let registry = permissions.buckets.registry();
             let (access, name) = (registry.access(), wanted.name.as_str());
+            permissions.check_current(access)?;
             if access.right(&who.name, name).is_some() && registry.resolve(name).is_ok() {
                 return Ok(()); // nothing is made: it is there as wanted, or that is the answer
             }
@@ -143,31 +207,42 @@ pub(crate) fn may_change(
                 Some(_) => Ok(()),
             }
         }
-        Change::Access(AccessChange::Revoke(certificates)) => revokes_others(who, certificates),
-        Change::Access(AccessChange::Grant(_) | AccessChange::Ungrant(_)) => Ok(()),
+        Change::Access(AccessChange::Revoke(revocation)) => {
+            check_revocation(permissions, who, revocation, me)
+                .map_err(|detail| Failure::refused(ErrorCode::BadGrant, detail))
+        }
+        Change::Access(_) => Ok(()),
     }
 }
 
-/// Nobody ends their own right to be here by mistake: they could not take it back. Nodes are members or not.
-fn revokes_others(who: &Holder, certificates: &Certificates) -> Result<(), Failure> {
-    let refused = |detail: String| Err(Failure::refused(ErrorCode::BadGrant, detail));
-    let (is_own, of) = match certificates {
-        Certificates::Of(user) => (user.as_str() == who.name, Some(user.as_str())),
-        Certificates::One(serial) => (*serial == who.serial, None),
+/// Refuses a revocation that would lock out the operator or this node, or is probably a typo.
+fn check_revocation(
+    permissions: &Permissions,
+    who: &Holder,
+    revocation: &Revocation,
+    me: NodeId,
+) -> Result<(), String> {
+    let certificates = &revocation.certificates;
+    let is_own = match certificates {
+        Certificates::Of(user) => who.names().any(|name| name == user.as_str()),
+        Certificates::One(serial) => *serial == who.serial,
     };
     if is_own {
-        return refused(format!(
+        return Err(format!(
             "that is the certificate with which you ask ({}): it could revoke nothing more. Ask with another operator's",
             who.name
         ));
     }
-    match of.map(str::parse::<atoll_ring::NodeId>) {
-        Some(Ok(node)) if of == Some(&node.to_string()) => refused(format!(
-            "{node} is a node, and its rights end when it is no member any more: atoll cluster leave {node}, or atoll \
-             cluster leave --dead {node}. One certificate of a node is revoked by its serial number"
-        )),
-        _ => Ok(()),
+    if certificates.to_string() == me.to_string() {
+        return Err(format!(
+            "{me} cannot revoke its own certificates; ask another node, or remove it: atoll \
+             cluster leave {me}"
+        ));
     }
+    if revocation.only_if_known && !permissions.knows(certificates) {
+        return Err(format!("{} {certificates}", Revocation::UNKNOWN));
+    }
+    Ok(())
 }
 
 fn missing(permissions: &Permissions, caller: &Caller, right: Right, bucket: &str) -> Failure {

@@ -6,8 +6,10 @@
 use std::{path::PathBuf, sync::Arc, thread::JoinHandle};
 
 use atoll_ring::{ClusterId, Epoch, View};
+use atoll_wire::Access;
 
 use crate::{
+    backup::restore_access,
     config::NodeConfig,
     membership::raft::{CannotRecover, recover},
     run::{RunError, stored_view},
@@ -68,6 +70,24 @@ impl Recovery {
     #[must_use]
     pub fn view(&self) -> &View {
         &self.view
+    }
+
+    /// Returns the grants and revocations that the node has.
+    ///
+    /// # Errors
+    /// They cannot be read.
+    pub fn access(&self) -> Result<Access, RecoveryError> {
+        Ok(restore_access::stored(&self.disk).map_err(RunError::from)?)
+    }
+
+    /// Adds revocations and removed grants that only the lost nodes may have had.
+    ///
+    /// # Errors
+    /// The storage failed.
+    pub async fn apply_removals(&self, recorded: &Access) -> Result<(), RecoveryError> {
+        let mut access = self.access()?;
+        access.join(&recorded.removals());
+        Ok(restore_access::store(&self.disk, &access).await.map_err(RunError::from)?)
     }
 
     /// Lets the log go on alone. Gives the epoch that says so; the node's next start leads at once.

@@ -45,6 +45,7 @@ mod permissions;
 mod quarantine;
 mod quorums;
 mod rebalance;
+mod removed_access;
 mod repair;
 mod replans;
 mod replicas;

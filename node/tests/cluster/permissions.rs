@@ -4,12 +4,12 @@
 use std::{sync::Arc, time::Duration};
 
 use atoll_antientropy::{Actor, Event, Hybrid, SESSIONS_FREE, Stamp, State};
-use atoll_node::Clock as _;
 use atoll_ring::NodeId;
 use atoll_transport::{Answer, Caller, Handler as _, Holder};
 use atoll_wire::{
     AccessChange, Ask, BucketChange, BucketId, BucketsQuery, Change, Envelope, ErrorCode, Explain,
-    Failure, Get, Grant, Granted, List, Many, One, Replicate, Reply, Request, Role, Roles, Write,
+    Failure, Get, Grant, Granted, List, Many, One, Replicate, Reply, Request, Revocation,
+    RevocationId, Role, Roles, Write,
     bucket::{Creation, Kind, Properties, Registry},
 };
 use bytes::Bytes;
@@ -22,16 +22,16 @@ use crate::{
 const N1: NodeId = NodeId(1);
 const N3: NodeId = NodeId(3);
 
-fn ann() -> Arc<Holder> {
+pub fn ann() -> Arc<Holder> {
     Holder::named("ann", Roles::of(&[Role::Client]))
 }
 
-fn operator() -> Arc<Holder> {
+pub fn operator() -> Arc<Holder> {
     Holder::named("boss", Roles::of(&[Role::Client, Role::Operator]))
 }
 
 /// What a node answers to somebody with this certificate.
-async fn ask(
+pub async fn ask(
     cluster: &Cluster,
     via: NodeId,
     who: &Arc<Holder>,
@@ -40,7 +40,7 @@ async fn ask(
     ask_in(cluster, cluster.bucket(), via, who, request).await
 }
 
-async fn ask_in(
+pub async fn ask_in(
     cluster: &Cluster,
     bucket: BucketId,
     via: NodeId,
@@ -63,40 +63,45 @@ async fn ask_in(
     }
 }
 
-fn changing(change: Change) -> Request {
+pub fn changing(change: Change) -> Request {
     Request::BucketChange(BucketChange { change, asked_ms: 0, registry: Bytes::new() })
 }
 
-fn grant(text: &str) -> Grant {
+pub fn grant(text: &str) -> Grant {
     let words: Vec<&str> = text.split(' ').collect();
     let right = atoll_wire::Right::ALL.into_iter().find(|right| right.word() == words[1]);
     let what = Granted::Right(right.expect("a right"), words[2].parse().expect("a pattern"));
     Grant { to: words[0].parse().expect("a principal"), what }
 }
 
-async fn change_access(cluster: &Cluster, via: NodeId, change: AccessChange) {
+pub fn revocation(whose: &str) -> Revocation {
+    let certificates = whose.parse().expect("a name or a serial number");
+    Revocation { certificates, id: RevocationId(7), only_if_known: false }
+}
+
+pub async fn change_access(cluster: &Cluster, via: NodeId, change: AccessChange) {
     let request = changing(Change::Access(change));
     ask(cluster, via, &operator(), request).await.expect("an operator may");
 }
 
 /// Three nodes, a key, and users who may do nothing that was not granted.
-async fn closed() -> Cluster {
+pub async fn closed() -> Cluster {
     let cluster = Cluster::start(3).await;
     cluster.put(N1, "k", "v", &blind(), &w(3)).await.expect("up");
     change_access(&cluster, N1, AccessChange::Ungrant(grant("@everybody write *"))).await;
     cluster
 }
 
-fn get(key: &str) -> Request {
+pub fn get(key: &str) -> Request {
     Request::Get(get_of(key))
 }
 
-fn get_of(key: &str) -> Get {
+pub fn get_of(key: &str) -> Get {
     let key = Bytes::copy_from_slice(key.as_bytes());
     Get { key, session: None, quorum: DEFAULT.quorum(), repair: DEFAULT.repair, newer_than: None }
 }
 
-fn write_of(key: &str) -> atoll_wire::Write {
+pub fn write_of(key: &str) -> atoll_wire::Write {
     let put = atoll_antientropy::Operation::Put { value: "new".into(), expires_ms: None };
     atoll_wire::Write::new(Bytes::copy_from_slice(key.as_bytes()), DEFAULT.quorum(), &put)
 }
@@ -221,22 +226,16 @@ async fn nobody_but_an_operator_uses_up_all_buckets() {
 #[tokio::test(start_paused = true)]
 async fn nobody_is_shut_out_by_mistake() {
     let cluster = Cluster::start(3).await;
-    let revoke = |whose: &str| {
-        let whose = whose.parse().expect("a user or a number");
-        changing(Change::Access(AccessChange::Revoke(whose)))
-    };
+    let revoke = |whose: &str| changing(Change::Access(AccessChange::Revoke(revocation(whose))));
     for (whose, word) in
-        [("boss", "another operator"), ("n3", "atoll cluster leave"), ("@a", "role")]
+        [("boss", "another operator"), ("n1", "atoll cluster leave"), ("@a", "role")]
     {
         let refused = ask(&cluster, N1, &operator(), revoke(whose)).await.expect_err(whose);
         assert_eq!(refused.code, ErrorCode::BadGrant);
         assert!(refused.detail.contains(word), "{}", refused.detail);
     }
     cluster.clock(N1).jump(3_600_000);
-    let refused = ask(&cluster, N1, &operator(), revoke("eve")).await.expect_err("an hour ahead");
-    assert_eq!(refused.code, ErrorCode::ClockOff);
-    ask(&cluster, N3, &operator(), revoke("eve")).await.expect("its clock is right");
-    assert!(cluster.clock(N3).wall_ms() > 0);
+    ask(&cluster, N1, &operator(), revoke("eve")).await.expect("no clock is involved");
 
     for (who, sees) in [(ann(), 0), (operator(), 1)] {
         let query = Request::Buckets(BucketsQuery { have: 0 });

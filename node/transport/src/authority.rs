@@ -28,6 +28,7 @@ use crate::{
     holder::{Holder, SUBJECT, new_serial},
     identity::{certificate_in, check_private, node_name, read, role_name, signed_by},
     issued::{Issued, REGISTER},
+    removal_record,
     validity::Validity,
 };
 
@@ -58,6 +59,9 @@ pub enum AuthorityError {
     /// A file that is needed cannot be used.
     #[error(transparent)]
     File(#[from] IdentityError),
+    /// The record of revocations beside the key cannot be read.
+    #[error(transparent)]
+    Record(#[from] removal_record::RecordError),
     /// A certificate that shall be renewed is another authority's.
     #[error("{} was not signed by this cluster's authority: {reason}", path.display())]
     Foreign {
@@ -157,7 +161,7 @@ impl Authority {
     ) -> Result<(), AuthorityError> {
         let names = vec![role_name(Role::Node), node_name(node)];
         let usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        self.issue(names, &format!("{SUBJECT}{node}"), usages, valid, certificate, key)
+        self.issue(names, &node.to_string(), usages, valid, certificate, key)
     }
 
     /// Signs a certificate for somebody who opens connections in these roles.
@@ -188,7 +192,7 @@ impl Authority {
     ) -> Result<(), AuthorityError> {
         let names = roles.iter().map(|role| role_name(*role)).collect();
         let usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        self.issue(names, &format!("{SUBJECT}{name}"), usages, valid, certificate, key)
+        self.issue(names, name, usages, valid, certificate, key)
     }
 
     /// Signs a certificate again: the same names and purposes, valid from now on, in its place. Gives its new end.
@@ -219,10 +223,14 @@ impl Authority {
         let validity = Validity::of(&former).ok_or_else(|| unusable("no dates".into()))?;
         signed_by(&former, &self.certificate, validity)
             .map_err(|reason| AuthorityError::Foreign { path: certificate.into(), reason })?;
-        let mut params = CertificateParams::new(names_in(&parsed))?;
-        let subject = parsed.subject().iter_common_name().next();
-        params.distinguished_name =
-            named(subject.and_then(|name| name.as_str().ok()).unwrap_or(""));
+        let holder = Holder::of(&former).ok_or_else(|| unusable("no valid user name".into()))?;
+        let mut names = names_in(&parsed);
+        // A revoked key may have been stolen, so only a new key ends a revocation.
+        if new_key.is_some() {
+            holder.names().try_for_each(|name| self.list_revocations(name, &mut names))?;
+        }
+        let mut params = CertificateParams::new(names)?;
+        params.distinguished_name = named(&format!("{SUBJECT}{}", holder.name));
         params.extended_key_usages = usages_in(&parsed);
         let (signed, expires) = match new_key {
             None => {
@@ -241,17 +249,31 @@ impl Authority {
         Ok(expires)
     }
 
+    /// Adds the recorded revocations of a user or node to the DNS names of its next certificate, so
+    /// that they do not apply to that certificate.
+    fn list_revocations(&self, name: &str, names: &mut Vec<String>) -> Result<(), AuthorityError> {
+        let Some(register) = self.register.get() else { return Ok(()) };
+        let recorded = removal_record::load_any(removal_record::folder_of(register))?;
+        for id in recorded.revocations_of(name).map(|id| id.to_string()) {
+            if !names.contains(&id) {
+                names.push(id);
+            }
+        }
+        Ok(())
+    }
+
     fn issue(
         &self,
-        names: Vec<String>,
-        subject: &str,
+        mut names: Vec<String>,
+        name: &str,
         usages: Vec<ExtendedKeyUsagePurpose>,
         valid: Duration,
         certificate: &Path,
         key: &Path,
     ) -> Result<(), AuthorityError> {
+        self.list_revocations(name, &mut names)?;
         let mut params = CertificateParams::new(names)?;
-        params.distinguished_name = named(subject);
+        params.distinguished_name = named(&format!("{SUBJECT}{name}"));
         params.extended_key_usages = usages;
         let pair = KeyPair::generate()?;
         let (signed, _) = self.sign(params, &pair, valid)?;
@@ -278,8 +300,10 @@ impl Authority {
         }
         let signed = params.signed_by(public, &self.issuer)?;
         if let (Some(register), Some(holder)) = (self.register.get(), Holder::of(signed.der())) {
-            let Holder { name, roles, serial, signed_ms, .. } = holder;
-            let issued = Issued { name, roles, serial, signed_ms, until: expires };
+            let Holder { name, roles, serial, issued_after, .. } = holder;
+            let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+            let signed_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+            let issued = Issued { name, roles, serial, signed_ms, until: expires, issued_after };
             let failed = |source| AuthorityError::Write { path: register.clone(), source };
             issued.enter(register).map_err(failed)?;
         }
@@ -287,7 +311,7 @@ impl Authority {
     }
 }
 
-fn names_in(certificate: &X509Certificate<'_>) -> Vec<String> {
+pub(crate) fn names_in(certificate: &X509Certificate<'_>) -> Vec<String> {
     let Ok(Some(names)) = certificate.subject_alternative_name() else { return Vec::new() };
     let dns = |name: &GeneralName<'_>| match name {
         GeneralName::DNSName(name) => Some((*name).to_owned()),

@@ -1,22 +1,24 @@
 //! The holder of a certificate: who speaks on a connection, as the authority has written it down.
 
 use std::{
+    iter,
     sync::{Arc, OnceLock},
-    time::SystemTime,
 };
 
-use atoll_wire::{Access, Roles, Serial};
+use atoll_wire::{Access, Principal, RevocationId, Role, Roles, Serial};
 use rustls::{crypto::GetRandomFailed, pki_types::CertificateDer};
 use x509_parser::{certificate::X509Certificate, prelude::FromDer as _};
 
-use crate::{identity::roles_of, validity::Validity};
+use crate::{
+    authority::names_in,
+    identity::{role_name, roles_of},
+};
 
 /// What stands before the name in each certificate.
 pub(crate) const SUBJECT: &str = "atoll ";
 
-/// Bytes of a serial number, of which the first six are the time at which it was signed.
+/// Length of the serial numbers that Atoll issues.
 const SERIAL_BYTES: usize = 16;
-const RANDOM_BITS: u32 = 80;
 
 /// Whose certificate it is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,8 +29,11 @@ pub struct Holder {
     pub roles: Roles,
     /// Of this certificate alone.
     pub serial: Serial,
-    /// When it was signed, in milliseconds since 1970.
-    pub signed_ms: u64,
+    /// Other names by which the certificate can be revoked: its common names as
+    /// [`Principal::of_common_name`] writes them, and the nodes that it is valid for.
+    pub aliases: Vec<String>,
+    /// The revocations that the certificate lists, and that therefore do not apply to it.
+    pub issued_after: Vec<RevocationId>,
     /// Equal for equal names and for no others.
     pub id: u128,
 }
@@ -37,12 +42,12 @@ impl Holder {
     /// Somebody of this name with a certificate that was never signed.
     pub fn named(name: &str, roles: Roles) -> Arc<Holder> {
         let id = id_of(name);
-        Arc::new(Holder { name: name.into(), roles, serial: Serial(0), signed_ms: 0, id })
+        let (aliases, issued_after) = (Vec::new(), Vec::new());
+        Arc::new(Holder { name: name.into(), roles, serial: Serial(0), aliases, issued_after, id })
     }
 
     /// This process, when it speaks to itself, and everybody on a network without certificates.
     pub(crate) fn of_memory(is_node: bool) -> Arc<Holder> {
-        use atoll_wire::Role;
         static ALL: OnceLock<[Arc<Holder>; 2]> = OnceLock::new();
         let [user, node] = ALL.get_or_init(|| {
             let user = Holder::named("user", Roles::of(&[Role::Client, Role::Operator]));
@@ -51,43 +56,58 @@ impl Holder {
         if is_node { node.clone() } else { user.clone() }
     }
 
-    /// What stands in a certificate; none if it is none.
+    /// Reads the identity in a certificate. Returns `None` if the certificate is malformed or could
+    /// not be revoked by name: it has no readable name, has a role's name, or is valid for
+    /// every node.
     pub(crate) fn of(certificate: &CertificateDer<'_>) -> Option<Holder> {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-        let subject = parsed.subject().iter_common_name().next()?.as_str().ok()?;
-        let name = subject.strip_prefix(SUBJECT).unwrap_or(subject);
-        let serial = parsed.raw_serial();
-        let number = serial.iter().fold(0u128, |number, byte| number << 8 | u128::from(*byte));
-        // A certificate that another tool signed has no time in its serial number.
-        let signed_ms = match serial.len() == SERIAL_BYTES {
-            true => number >> RANDOM_BITS,
-            false => {
-                let from = Validity::of(certificate)?.from;
-                from.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_millis()
+        let mut names = Vec::new();
+        for common_name in parsed.subject().iter_common_name() {
+            let text = common_name.as_str().ok()?;
+            names.push(text.strip_prefix(SUBJECT).unwrap_or(text).to_owned());
+        }
+        let (node_suffix, mut issued_after) = (format!(".{}", role_name(Role::Node)), Vec::new());
+        for dns_name in names_in(&parsed) {
+            let dns_name = dns_name.to_ascii_lowercase();
+            issued_after.extend(RevocationId::from_dns_name(&dns_name));
+            match dns_name.strip_suffix(&node_suffix) {
+                Some("*") => return None,
+                Some(node) if !names.iter().any(|name| name == node) => names.push(node.into()),
+                Some(_) | None => {}
             }
-        };
+        }
+        let name = names.first().filter(|name| !name.starts_with('@'))?.clone();
+        let revocable = names.iter().map(|name| Principal::of_common_name(name).map(String::from));
+        let mut aliases: Vec<String> = revocable.collect::<Option<_>>()?;
+        aliases.retain(|alias| *alias != name);
+        let serial = parsed.raw_serial().iter();
         Some(Holder {
-            name: name.into(),
+            id: id_of(&name),
+            name,
             roles: roles_of(certificate)?,
-            serial: Serial(number),
-            signed_ms: u64::try_from(signed_ms).ok()?,
-            id: id_of(name),
+            serial: Serial(serial.fold(0, |number, byte| number << 8 | u128::from(*byte))),
+            aliases,
+            issued_after,
         })
+    }
+
+    /// Returns all names by which the certificate can be revoked.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        iter::once(&self.name).chain(&self.aliases).map(String::as_str)
     }
 
     /// Whether its certificate is revoked.
     pub fn is_revoked(&self, access: &Access) -> bool {
-        access.revoked_since(&self.name, self.serial, self.signed_ms).is_some()
+        self.names().any(|name| access.is_revoked(name, self.serial, &self.issued_after))
     }
 }
 
-/// A serial number that is signed now: with the time in front, so that all that were signed before a moment can be revoked.
+/// Draws a random serial number that is positive and has no leading zero byte.
 pub(crate) fn new_serial() -> Result<[u8; SERIAL_BYTES], GetRandomFailed> {
-    let mut random = [0; SERIAL_BYTES];
-    rustls::crypto::ring::default_provider().secure_random.fill(&mut random)?;
-    let random = u128::from_be_bytes(random) >> (u128::BITS - RANDOM_BITS);
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    Ok((now.as_millis() << RANDOM_BITS | random).to_be_bytes())
+    let mut serial = [0; SERIAL_BYTES];
+    rustls::crypto::ring::default_provider().secure_random.fill(&mut serial)?;
+    serial[0] = serial[0] & 0x3f | 0x40;
+    Ok(serial)
 }
 
 fn id_of(name: &str) -> u128 {

@@ -1,10 +1,11 @@
 //! The register of an authority: whom it has given which certificate, and until when.
 //!
-//! A file beside the authority's key, one line for each signature, tabs between its fields. Only what was given out here can be
-//! revoked by name or number, so it is written before a certificate leaves.
+//! A file beside the authority's key, one line for each signature, tabs between its fields. It is written
+//! before a certificate leaves.
 //!
 //! ```text
-//! ann  client  019b4c8e5d2f7a…  1766529901123  1774305901        name, roles, serial number, signed (ms), good until (s)
+//! name  roles   serial number    signed (ms)    valid until (s)  revocations that it lists
+//! ann   client  5c1f9a7e30b24d…  1766529901123  1774305901       6b0c….revocation.atoll
 //! ```
 
 use std::{
@@ -15,7 +16,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use atoll_wire::{Role, Roles, Serial};
+use atoll_wire::{Access, RevocationId, Role, Roles, Serial};
 
 use crate::small_file::{self, VIEW_BYTES_MAX};
 
@@ -35,9 +36,16 @@ pub struct Issued {
     pub signed_ms: u64,
     /// Its last second.
     pub until: SystemTime,
+    /// The revocations that the certificate lists.
+    pub issued_after: Vec<RevocationId>,
 }
 
 impl Issued {
+    /// Returns true if the certificate is revoked.
+    pub fn is_revoked(&self, access: &Access) -> bool {
+        access.is_revoked(&self.name, self.serial, &self.issued_after)
+    }
+
     /// All that were given out, in that order; none if there is no register. A line that cannot be read is left out: a power loss may
     /// have cut off the last one.
     ///
@@ -75,7 +83,9 @@ impl Issued {
         let roles = held.map(Role::word).collect::<Vec<_>>().join(",");
         let until = self.until.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let Issued { name, serial, signed_ms, .. } = self;
-        let line = format!("{name}\t{roles}\t{serial}\t{signed_ms}\t{}\n", until.as_secs());
+        let ids: Vec<String> = self.issued_after.iter().map(RevocationId::to_string).collect();
+        let (until, ids) = (until.as_secs(), ids.join(","));
+        let line = format!("{name}\t{roles}\t{serial}\t{signed_ms}\t{until}\t{ids}\n");
         let mut file =
             fs::OpenOptions::new().append(true).create(true).mode(0o600).open(register)?;
         file.write_all(line.as_bytes())?;
@@ -83,7 +93,7 @@ impl Issued {
     }
 
     fn of_line(line: &str) -> Option<Issued> {
-        let [name, roles, serial, signed, until] =
+        let [name, roles, serial, signed, until, ids] =
             line.split('\t').collect::<Vec<_>>().try_into().ok()?;
         let roles: Vec<Role> = Role::ALL
             .into_iter()
@@ -95,6 +105,7 @@ impl Issued {
             serial: Serial(u128::from_str_radix(serial, 16).ok()?),
             signed_ms: signed.parse().ok()?,
             until: SystemTime::UNIX_EPOCH + Duration::from_secs(until.parse().ok()?),
+            issued_after: ids.split(',').filter_map(RevocationId::from_dns_name).collect(),
         })
     }
 }

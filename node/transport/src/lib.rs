@@ -33,6 +33,7 @@ pub mod link;
 pub mod link_faults;
 pub mod memory;
 pub mod peers;
+pub mod removal_record;
 pub mod renewal;
 pub mod rng;
 pub mod serve;
@@ -90,6 +91,8 @@ pub trait Handler: Send + Sync {
     fn access(&self) -> watch::Receiver<Arc<Access>> {
         watch::channel(Arc::default()).1
     }
+    /// Reports the certificate of a connection that was accepted.
+    fn connected(&self, _who: &Holder) {}
     /// Somebody was turned away before a request of theirs came here: whose certificate it was, from where, and why.
     fn turned_away(&self, _who: &Holder, _from: SocketAddr, _why: &str) {}
     /// Answers. Roles have been checked: the certificate carries the envelope's role, which may send this kind.

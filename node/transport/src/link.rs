@@ -190,9 +190,9 @@ impl Link {
         self.expires
     }
 
-    /// Whether the certificate of the other end is revoked.
+    /// Whether the certificate of the other end is revoked, or has no name to revoke it by.
     pub fn is_revoked(&self, access: &Access) -> bool {
-        self.holder.as_ref().is_some_and(|holder| holder.is_revoked(access))
+        self.holder.as_ref().is_none_or(|holder| holder.is_revoked(access))
     }
 
     /// The node at the other end, as it said itself; its certificate was checked if we expected a certain one.

@@ -46,6 +46,8 @@ struct State {
     weather: BTreeMap<Link, Weather>,
     /// Nodes of other versions.
     dialects: BTreeMap<NodeId, Dialect>,
+    /// Clients that have a certificate of their own. All others are operators.
+    users: BTreeMap<NodeId, Arc<Holder>>,
     chance: SeededRng,
     traffic: Traffic,
 }
@@ -92,6 +94,7 @@ impl Network {
             kept_behind: BTreeSet::new(),
             weather: BTreeMap::new(),
             dialects: BTreeMap::new(),
+            users: BTreeMap::new(),
             chance: SeededRng::of_seed(seed),
             traffic: Traffic::default(),
         };
@@ -143,6 +146,11 @@ impl Network {
     /// From now on this node writes its messages as another version would.
     pub fn set_dialect(&self, node: NodeId, dialect: Dialect) {
         self.state.lock().dialects.insert(node, dialect);
+    }
+
+    /// Makes the client at this port present the given certificate instead of an operator's.
+    pub fn set_user(&self, client: NodeId, holder: Arc<Holder>) {
+        self.state.lock().users.insert(client, holder);
     }
 
     /// Stops a node in the middle of whatever it does, until [`Network::wake`].
@@ -206,7 +214,9 @@ impl Network {
         let (envelope, request) = frame.request()?;
         let is_node = envelope.role == Role::Node; // a client's certificate names no member
         let node = is_node.then_some(me);
-        let caller = Caller { holder: Holder::of_memory(is_node), node, address: None };
+        let user = self.state.lock().users.get(&me).cloned();
+        let holder = user.unwrap_or_else(|| Holder::of_memory(is_node));
+        let caller = Caller { holder, node, address: None };
         let reply = match handler.clone().handle(caller, envelope, request) {
             Answer::Now(reply) => reply,
             Answer::Later(reply) => {

@@ -100,7 +100,7 @@ impl Door {
         };
         let (Some(validity), Some(holder)) = (Validity::of(&certificate), Holder::of(&certificate))
         else {
-            connection.close(2u32.into(), b"no certificate");
+            connection.close(2u32.into(), b"the certificate does not name a valid user or node");
             return;
         };
         let access = self.handler.access();
@@ -109,6 +109,7 @@ impl Door {
             connection.close(REVOKED.into(), b"certificate revoked");
             return;
         }
+        self.handler.connected(&holder);
         let seat = match self.guests.seat(holder.id, holder.roles) {
             Ok(seat) => seat,
             Err(full) => {

@@ -7,15 +7,21 @@
 //!
 //! ```text
 //!   to whom, what        ──▶ given or taken away: the later change wins, and of two at once the one that takes away
-//!   a user               ──▶ certificates signed before this time are good for nothing; the latest time wins
-//!   a serial number      ──▶ this one certificate is good for nothing, since then
+//!   a user or a node     ──▶ its revocations, a set that only grows (see [`Revocation`])
+//!   a serial number      ──▶ this certificate is revoked
+//!   a restored backup    ──▶ whether an operator has confirmed its grants; confirmed wins
 //! ```
 
-use std::{collections::BTreeMap, fmt, str::FromStr};
+use std::{borrow::Borrow, collections::BTreeMap, fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{GRANTS_MAX, NAME_BYTES_MAX, PRINCIPAL_BYTES_MAX, REGISTRY_ENTRIES_MAX};
+
+mod revocation;
+
+use revocation::Revoked;
+pub use revocation::{Certificates, Revocation, RevocationId, Serial};
 
 /// What may be done with a bucket. Each right has those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -97,6 +103,12 @@ impl TryFrom<String> for Principal {
 impl From<Principal> for String {
     fn from(principal: Principal) -> String {
         principal.0
+    }
+}
+
+impl Borrow<str> for Principal {
+    fn borrow(&self) -> &str {
+        &self.0
     }
 }
 
@@ -198,56 +210,6 @@ impl fmt::Display for Grant {
     }
 }
 
-/// The serial number of a certificate: its last 16 bytes, which are all of it since there is revocation.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Serial(pub u128);
-
-impl fmt::Display for Serial {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:032x}", self.0)
-    }
-}
-
-impl fmt::Debug for Serial {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
-/// Certificates that are revoked together.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Certificates {
-    /// All of a user that were signed until now. Those that are signed later are good.
-    Of(Principal),
-    /// This one.
-    One(Serial),
-}
-
-impl FromStr for Certificates {
-    type Err = BadGrant;
-
-    /// 32 digits or more are a serial number, also with colons between them, as some programs write it.
-    fn from_str(text: &str) -> Result<Self, BadGrant> {
-        let digits: String = text.chars().filter(|letter| *letter != ':').collect();
-        let is_serial = digits.len() >= 32 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
-        if is_serial {
-            let last = &digits[digits.len() - 32..];
-            let serial = u128::from_str_radix(last, 16).expect("32 hexadecimal digits");
-            return Ok(Certificates::One(Serial(serial)));
-        }
-        text.parse().map(Certificates::Of)
-    }
-}
-
-impl fmt::Display for Certificates {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Certificates::Of(user) => user.fmt(f),
-            Certificates::One(serial) => serial.fmt(f),
-        }
-    }
-}
-
 /// A change of who may do what.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccessChange {
@@ -255,8 +217,10 @@ pub enum AccessChange {
     Grant(Grant),
     /// Take this away.
     Ungrant(Grant),
-    /// These certificates are good for nothing from now on.
-    Revoke(Certificates),
+    /// Revoke certificates.
+    Revoke(Revocation),
+    /// Accept the grants of a restored backup. See [`Access::is_suspended`].
+    ConfirmRestore,
 }
 
 impl fmt::Display for AccessChange {
@@ -264,7 +228,8 @@ impl fmt::Display for AccessChange {
         match self {
             AccessChange::Grant(grant) => write!(f, "grant {grant}"),
             AccessChange::Ungrant(grant) => write!(f, "ungrant {grant}"),
-            AccessChange::Revoke(certificates) => write!(f, "revoke {certificates}"),
+            AccessChange::Revoke(revocation) => write!(f, "revoke {}", revocation.certificates),
+            AccessChange::ConfirmRestore => f.write_str("confirm the restored grants"),
         }
     }
 }
@@ -272,15 +237,13 @@ impl fmt::Display for AccessChange {
 /// How often a grant may change. Nobody comes so far who does not want to; then it can be taken away still, for good.
 const CHANGES_MAX: u64 = 1 << 32;
 
-/// How far a revocation may lie ahead of a node's clock. What is later is not believed: certificates that will be signed until then would
-/// be good for nothing.
-pub const REVOKED_AHEAD_MS_MAX: u64 = 86_400_000;
-
 /// Who may do what.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Access {
     grants: BTreeMap<Grant, Stand>,
-    revoked: BTreeMap<Certificates, u64>,
+    revoked: Revoked,
+    /// By backup ID: whether an operator has confirmed the grants that its restore brought back.
+    restores: BTreeMap<u128, bool>,
 }
 
 /// How a grant stands. The greater one wins.
@@ -298,7 +261,8 @@ impl Default for Access {
     fn default() -> Self {
         let what = Granted::Right(Right::Write, BucketPattern::all());
         let all = Grant { to: Principal::everybody(), what };
-        Access { grants: BTreeMap::from([(all, Stand::default())]), revoked: BTreeMap::new() }
+        let grants = BTreeMap::from([(all, Stand::default())]);
+        Access { grants, revoked: Revoked::default(), restores: BTreeMap::new() }
     }
 }
 
@@ -308,19 +272,34 @@ impl Access {
         self.grants.iter().filter(|(_, stand)| !stand.is_taken_away).map(|(grant, _)| grant)
     }
 
-    /// What is revoked, and since when, in milliseconds since 1970.
-    pub fn revoked(&self) -> impl Iterator<Item = (&Certificates, u64)> {
-        self.revoked.iter().map(|(certificates, since)| (certificates, *since))
+    /// Returns the grants that were removed.
+    pub fn removed_grants(&self) -> impl Iterator<Item = &Grant> {
+        self.grants.iter().filter(|(_, stand)| stand.is_taken_away).map(|(grant, _)| grant)
     }
 
-    /// Since when a certificate is revoked, if it is: that of this user, with this serial number, signed at this time.
-    pub fn revoked_since(&self, user: &str, serial: Serial, signed_ms: u64) -> Option<u64> {
-        if self.revoked.is_empty() {
-            return None;
-        }
-        let one = self.revoked.get(&Certificates::One(serial)).copied();
-        let all = user.parse().ok().and_then(|user| self.revoked.get(&Certificates::Of(user)));
-        one.or_else(|| all.copied().filter(|since| signed_ms <= *since))
+    /// Returns only the revocations and the removed grants. Joining the result into another state
+    /// never gives a user a right.
+    #[must_use]
+    pub fn removals(&self) -> Access {
+        let mut grants = self.grants.clone();
+        grants.retain(|_, stand| stand.is_taken_away);
+        Access { grants, revoked: self.revoked.clone(), restores: BTreeMap::new() }
+    }
+
+    /// Returns true if the cluster was restored from a backup without knowledge of later removals,
+    /// and no operator has confirmed the grants yet. Only operators and nodes are served meanwhile.
+    pub fn is_suspended(&self) -> bool {
+        self.restores.values().any(|is_confirmed| !is_confirmed)
+    }
+
+    /// Suspends the grants until they are confirmed after this restore of the given backup.
+    pub fn suspend(&mut self, backup: u128) {
+        self.restores.insert(backup, false);
+    }
+
+    /// Forgets past confirmations, which must not count for another restore of the same backup.
+    pub fn forget_confirmations(&mut self) {
+        self.restores.retain(|_, is_confirmed| !*is_confirmed);
     }
 
     /// The most that a user may do with a bucket of this name.
@@ -361,17 +340,7 @@ impl Access {
             to == user || roles.contains(&to)
         });
         let grants = grants.map(|(grant, stand)| (grant.clone(), *stand)).collect();
-        // numbers say nothing about anybody, and she must know which nodes not to believe
-        let numbers =
-            self.revoked.iter().filter(|(whose, _)| matches!(whose, Certificates::One(_)));
-        Access { grants, revoked: numbers.map(|(whose, since)| (whose.clone(), *since)).collect() }
-    }
-
-    /// The same without revocations of a time to come, by a clock that says this.
-    #[must_use]
-    pub fn until(mut self, now_ms: u64) -> Access {
-        self.revoked.retain(|_, since| *since <= now_ms.saturating_add(REVOKED_AHEAD_MS_MAX));
-        self
+        Access { grants, revoked: self.revoked.public(), restores: self.restores.clone() }
     }
 
     /// Everybody who has something.
@@ -394,7 +363,12 @@ impl Access {
         match change {
             AccessChange::Grant(grant) => self.give(grant, node),
             AccessChange::Ungrant(grant) => self.take_away(grant, node),
-            AccessChange::Revoke(certificates) => self.revoke(certificates, now_ms),
+            AccessChange::Revoke(revocation) => self.revoked.add(revocation, now_ms),
+            AccessChange::ConfirmRestore => {
+                let was_suspended = self.is_suspended();
+                self.restores.values_mut().for_each(|is_confirmed| *is_confirmed = true);
+                Ok(was_suspended)
+            }
         }
     }
 
@@ -440,32 +414,15 @@ impl Access {
         }
     }
 
-    fn revoke(&mut self, certificates: &Certificates, now_ms: u64) -> Result<bool, BadGrant> {
-        if let Certificates::Of(role) = certificates
-            && role.is_role()
-        {
-            return Err(BadGrant::RoleHasNoCertificate(role.clone()));
-        }
-        match self.revoked.get(certificates) {
-            Some(since) if *since >= now_ms || matches!(certificates, Certificates::One(_)) => {
-                return Ok(false);
-            }
-            None if self.revoked.len() >= GRANTS_MAX => return Err(BadGrant::TooManyRevoked),
-            Some(_) | None => {}
-        }
-        self.revoked.insert(certificates.clone(), now_ms);
-        Ok(true)
-    }
-
     /// Takes over what another one knows.
     pub fn join(&mut self, other: &Access) {
         for (grant, theirs) in &other.grants {
             let ours = self.grants.entry(grant.clone()).or_insert(*theirs);
             *ours = (*ours).max(*theirs);
         }
-        for (certificates, theirs) in &other.revoked {
-            let ours = self.revoked.entry(certificates.clone()).or_insert(*theirs);
-            *ours = (*ours).max(*theirs);
+        self.revoked.join(&other.revoked);
+        for (backup, is_confirmed) in &other.restores {
+            *self.restores.entry(*backup).or_default() |= is_confirmed;
         }
     }
 
@@ -480,7 +437,7 @@ impl Access {
     /// These bytes are none, or say what cannot be.
     pub fn decode(bytes: &[u8]) -> Result<Access, BadGrant> {
         let access: Access = postcard::from_bytes(bytes).map_err(|_| BadGrant::Malformed)?;
-        let count = access.grants.len().max(access.revoked.len());
+        let count = access.grants.len().max(access.revoked.count()).max(access.restores.len());
         let is_worn = |stand: &Stand| stand.number > CHANGES_MAX;
         if count > REGISTRY_ENTRIES_MAX || access.grants.values().any(is_worn) {
             return Err(BadGrant::Malformed);

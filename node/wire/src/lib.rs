@@ -36,8 +36,8 @@ pub mod times;
 pub mod trace;
 
 pub use access::{
-    Access, AccessChange, BadGrant, BucketPattern, Certificates, Grant, Granted, Principal, Right,
-    Serial,
+    Access, AccessChange, BadGrant, BucketPattern, Certificates, Grant, Granted, Principal,
+    Revocation, RevocationId, Right, Serial,
 };
 pub use backup::{Backup, BackupPage, BackupRow, BackupStatus, BackupStep};
 pub use batch::{Batch, Batched};

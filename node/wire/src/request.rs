@@ -117,7 +117,7 @@ pub struct StatusQuery {}
 pub struct BucketChange {
     /// What shall change.
     pub change: Change,
-    /// When that was asked, in milliseconds since 1970, by the clock of who asks; 0 = it does not matter.
+    /// When that was asked, in milliseconds since 1970, by the client's clock; 0 = unknown. For display only.
     pub asked_ms: u64,
     /// Tail: the sender's registry, if it is to be taken over.
     #[serde(skip)]

@@ -16,6 +16,7 @@
 
 #![deny(missing_docs)]
 
+pub mod access;
 pub mod backup;
 pub mod bit_rot;
 pub mod buckets;

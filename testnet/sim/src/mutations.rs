@@ -34,6 +34,11 @@ const LOSSES: &str = "wipe,isolated,flapping,loss";
 /// The word for people.
 pub fn word(mutation: Mutation) -> &'static str {
     match mutation {
+        Mutation::IgnoreRevocation => "ignore-revocation",
+        Mutation::CheckAccessOnce => "check-access-once",
+        Mutation::SkipAccessBarrier => "skip-access-barrier",
+        Mutation::TrustLostAccess => "trust-lost-access",
+        Mutation::IgnoreSuspension => "ignore-suspension",
         Mutation::SkipFsync => "skip-fsync",
         Mutation::ReuseDot => "reuse-dot",
         Mutation::DotOutsideTurn => "dot-outside-turn",
@@ -148,6 +153,8 @@ pub enum Where {
     Collection,
     /// In the fixed seeds with strong keys and backups, and no other faults.
     Backup,
+    /// In the scenario of [`crate::access`].
+    Access,
     /// In the model of one key.
     Model,
     /// Nowhere: too few seeds meet what it breaks. A story in `tests/` plays it.
@@ -168,6 +175,11 @@ pub fn is_of_watches(mutation: Mutation) -> bool {
 pub fn place(mutation: Mutation) -> Where {
     match mutation {
         Mutation::StopReplayAtDamage | Mutation::HideDamagedBlock => Where::With(Kind::Corruption),
+        Mutation::IgnoreRevocation
+        | Mutation::CheckAccessOnce
+        | Mutation::SkipAccessBarrier
+        | Mutation::TrustLostAccess
+        | Mutation::IgnoreSuspension => Where::Access,
         Mutation::TrustOtherRole => Where::Model,
         Mutation::BackupWithoutPause
         | Mutation::BackupIgnoresExpiry
@@ -280,7 +292,7 @@ pub fn look_for(mutation: Mutation, jobs: usize) -> io::Result<Option<String>> {
         Where::Strong if mutation == Mutation::VoteAsBefore => {
             command.args(["--seeds", &seeds, "--faults", LOSSES])
         }
-        Where::Kinds | Where::Strong => command.args(["--seeds", &seeds]),
+        Where::Kinds | Where::Strong | Where::Access => command.args(["--seeds", &seeds]),
         Where::Backup => command.args(["--seeds", &seeds, "--faults", Kind::Backup.word()]),
         Where::Ring => {
             let ring = Kind::Ring.word();

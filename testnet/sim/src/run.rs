@@ -25,7 +25,7 @@ use futures_util::future::{join, join_all, join5};
 use tokio::time::Instant;
 
 use crate::{
-    backup, buckets,
+    access, backup, buckets,
     cluster::{Cluster, Lies, SECOND_KEYS, THIRD_COPIES, THIRD_KEYS, key_of, read},
     durable_copies,
     faults::Kind,
@@ -63,6 +63,9 @@ const LAST_READER: u32 = 900;
 /// How often to look whether everything is equal.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
+/// One seed in this many also runs the scenario of [`access`].
+const ACCESS_EVERY: u64 = 16;
+
 /// What a run shall be.
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -90,7 +93,7 @@ pub struct Verdict {
 
 /// Lives through a seed.
 pub fn run(seed: u64, settings: &Settings) -> Verdict {
-    simulate(seed, settings.mutation, story(seed, settings))
+    simulate(seed, settings.mutation, stories(seed, settings))
 }
 
 /// Runs the future of one seed on virtual time, with a mutation enabled if one is given.
@@ -119,6 +122,17 @@ pub fn on_begin(tell: fn(u64)) {
 }
 
 static ON_BEGIN: OnceLock<fn(u64)> = OnceLock::new();
+
+async fn stories(seed: u64, settings: &Settings) -> Verdict {
+    if settings.mutation.map(place) == Some(Where::Access) {
+        return access::story(seed, settings.aloud).await;
+    }
+    let mut verdict = story(seed, settings).await;
+    if settings.mutation.is_none() && seed.is_multiple_of(ACCESS_EVERY) {
+        verdict.broken.extend(access::story(seed, settings.aloud).await.broken);
+    }
+    verdict
+}
 
 async fn story(seed: u64, settings: &Settings) -> Verdict {
     // neighbouring seeds shall have nothing in common

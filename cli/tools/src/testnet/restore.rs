@@ -1,7 +1,10 @@
 //! `atoll cluster restore` without `--config`: restores a whole testnet from a backup.
 
-use atoll_cli::cluster::restore::{
-    RestoreArgs, check, check_data, expect_data, make_room, refused, restore, say, verify,
+use atoll_cli::cluster::{
+    restore::{
+        RestoreArgs, check, check_data, expect_data, make_room, refused, restore, say, verify,
+    },
+    restore_access::Later,
 };
 use atoll_client::NodeId;
 use atoll_node::{
@@ -36,8 +39,12 @@ pub async fn run(args: &RestoreArgs, format: Format) -> Result<()> {
     } else {
         atoll_testnet::remake(&home, name, set.view()).await?
     };
-    let configs = match check_nodes(&testnet, set, args.set_aside) {
-        Ok(configs) => configs,
+    let checked = check_nodes(&testnet, set, args.set_aside).and_then(|configs| {
+        let later = Later::collect(set, &configs, &args.access)?;
+        Ok((configs, later.for_whole_cluster(set, &args.access)))
+    });
+    let (configs, access) = match checked {
+        Ok(checked) => checked,
         Err(failed) if is_there => return Err(failed),
         Err(failed) => {
             // or it would start empty
@@ -55,7 +62,7 @@ pub async fn run(args: &RestoreArgs, format: Format) -> Result<()> {
         }
         let mut done = Vec::new();
         for config in configs.into_iter().filter(|config| set.node(config.node).is_some()) {
-            let restored = restore(set, &config, Extent::WholeCluster, args).await?;
+            let restored = restore(set, &config, Extent::WholeCluster, args, &access).await?;
             done.push((config, restored));
         }
         Ok(done)

@@ -10,7 +10,6 @@ use atoll_transport::Caller;
 use atoll_wire::{
     AccessChange, BadGrant, BucketChange, BucketChanged, BucketId, Buckets as BucketsReply,
     BucketsQuery, Change, ErrorCode, Failure, Reply, Role,
-    access::REVOKED_AHEAD_MS_MAX,
     bucket::{Refused, Registry},
 };
 use bytes::Bytes;
@@ -51,7 +50,16 @@ pub(crate) async fn change(
     asked: BucketChange,
     deadline: Instant,
 ) -> Reply {
-    if let Err(refusal) = permissions::may_change(&permissions, &caller, &asked.change) {
+    if let Change::Access(change) = &asked.change
+        && !matches!(change, AccessChange::Revoke(_))
+    {
+        // The change must supersede the newest version of a grant, which only a peer may have.
+        let now = replica.clock.now();
+        let limit = gossip::ANSWER_LIMIT.min(deadline.saturating_duration_since(now) / 3);
+        gossip::pull_all(&replica, now + limit).await;
+    }
+    let me = replica.cluster.id;
+    if let Err(refusal) = permissions::may_change(&permissions, &caller, &asked.change, me) {
         return failed(refusal);
     }
     let made = match &asked.change {
@@ -73,7 +81,7 @@ async fn take_over(
     let registry = Registry::decode(registry, replica.cluster.view().bucket_n())
         .map_err(|error| Failure::refused(ErrorCode::Malformed, error.to_string()))?;
     let (before, access) = (replica.buckets.digest(), replica.buckets.access().borrow().clone());
-    let kept = replica.buckets.join(registry, replica.clock.wall_ms());
+    let kept = replica.buckets.join(&registry);
     if let Some(log) = audit
         && *replica.buckets.access().borrow() != access
     {
@@ -125,21 +133,9 @@ async fn make_access(
     asked_ms: u64,
     deadline: Instant,
 ) -> Result<BucketChanged, Failure> {
-    let (me, now) = (replica.cluster.id.0, replica.clock.wall_ms());
-    // which certificates were signed until now is a matter of the clock where they are signed, not of ours
-    let until = if asked_ms > 0 { asked_ms } else { now };
-    if asked_ms == 0 && matches!(change, AccessChange::Revoke(_)) {
-        replica.cluster.hybrid_clock.check(replica.cluster.id, &*replica.clock)?;
-    }
-    if until.abs_diff(now) > REVOKED_AHEAD_MS_MAX {
-        let detail = format!(
-            "the clocks of {} and of whoever asks are {} hours apart; set the one that is wrong",
-            replica.cluster.id,
-            until.abs_diff(now) / 3_600_000
-        );
-        return Err(Failure::refused(ErrorCode::ClockOff, detail));
-    }
-    let made = replica.buckets.change_access(|access| access.change(change, me, until));
+    let me = replica.cluster.id.0;
+    let at_ms = if asked_ms > 0 { asked_ms } else { replica.clock.wall_ms() };
+    let made = replica.buckets.change_access(|access| access.change(change, me, at_ms));
     let refused = |why: BadGrant| Failure::refused(ErrorCode::BadGrant, why.to_string());
     let (changed, kept) = made.map_err(refused)?;
     tell(replica, BucketId([0; 16]), changed, kept, deadline).await

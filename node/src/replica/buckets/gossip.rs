@@ -7,7 +7,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -23,7 +23,7 @@ use tokio::{sync::Semaphore, time::Instant};
 use crate::{cluster::Cluster, replica::LocalReplica, threads::Scope};
 
 /// How long a peer may take to take over or to send a registry.
-const ANSWER_LIMIT: Duration = Duration::from_secs(1);
+pub(super) const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 
 /// How long a request for an unknown bucket waits for the others, at most. Half of the time it has by default.
 const LEARN_LIMIT: Duration = Duration::from_millis(500);
@@ -109,7 +109,7 @@ async fn tell(cluster: &Cluster, peer: NodeId, registry: Bytes, until: Instant) 
 /// A peer has said in one number what it knows.
 pub(crate) fn heard(replica: &Arc<LocalReplica>, peer: NodeId, digest: u64) {
     if digest == replica.buckets.digest() {
-        return;
+        return replica.buckets.note_in_sync(peer);
     }
     let gossip = &replica.buckets.gossip;
     if !gossip.pulling.lock().insert(peer) {
@@ -136,12 +136,11 @@ pub(crate) async fn pull(replica: &LocalReplica, peer: NodeId, until: Instant) -
 /// Joins what a peer has said. Whether that was possible; it is on stable storage then.
 pub(crate) async fn take_over(replica: &LocalReplica, peer: NodeId, known: &Buckets) -> bool {
     if known.registry.is_empty() {
+        replica.buckets.is_access_stale.store(false, Ordering::Relaxed);
         return true;
     }
     match Registry::decode(&known.registry, replica.cluster.view().bucket_n()) {
-        Ok(registry) => {
-            replica.buckets.join(registry, replica.clock.wall_ms()).done().await.is_ok()
-        }
+        Ok(registry) => replica.buckets.join(&registry).done().await.is_ok(),
         Err(error) => {
             tracing::warn!(%peer, %error, "sent buckets that cannot be taken over");
             false

@@ -76,41 +76,75 @@ fn what_a_user_is_told() {
     assert_eq!(joined(&Access::default(), &told).right("ann", "c"), None);
 }
 
-/// All certificates of a user until now, but not the next one; or exactly one.
+fn revocation(text: &str, id: u64) -> AccessChange {
+    let certificates = text.parse().expect(text);
+    AccessChange::Revoke(Revocation { certificates, id: RevocationId(id), only_if_known: false })
+}
+
 #[test]
-fn what_is_revoked() {
+fn certificate_is_revoked_unless_it_lists_every_revocation_of_its_name() {
     let mut access = Access::default();
-    let (one, other) = (Serial(1), Serial(2));
-    let revoke = |access: &mut Access, text: &str, now| {
-        access.change(&AccessChange::Revoke(text.parse().expect(text)), 1, now)
-    };
-    assert_eq!(access.revoked_since("ann", one, 5), None);
-    assert_eq!(revoke(&mut access, "ann", 10), Ok(true));
-    assert_eq!(revoke(&mut access, "ann", 9), Ok(false));
-    assert_eq!(access.revoked_since("ann", one, 10), Some(10));
-    assert_eq!(access.revoked_since("ann", one, 11), None);
-    assert_eq!(access.revoked_since("bob", one, 5), None);
-    let serial = Serial(2).to_string();
-    assert_eq!(revoke(&mut access, &serial, 20), Ok(true));
-    assert_eq!(revoke(&mut access, &serial, 30), Ok(false));
-    assert_eq!(access.revoked_since("bob", other, 99), Some(20));
-    assert!(matches!(revoke(&mut access, "@shop", 1), Err(BadGrant::RoleHasNoCertificate(_))));
+    let (one, ids) = (Serial(1), [RevocationId(7), RevocationId(8)]);
+    assert!(!access.is_revoked("ann", one, &[]));
+    assert_eq!(access.change(&revocation("ann", 7), 1, 10), Ok(true));
+    assert_eq!(access.change(&revocation("ann", 7), 1, 11), Ok(false));
+    assert!(access.is_revoked("ann", one, &[]) && access.is_revoked("ann", one, &ids[1..]));
+    assert!(!access.is_revoked("ann", one, &ids[..1]) && !access.is_revoked("bob", one, &[]));
+
+    // A node that missed the first revocation, and whose clock is behind, revokes the name again.
+    let mut other = Access::default();
+    assert_eq!(other.change(&revocation("ann", 8), 2, 0), Ok(true));
+    access.join(&other);
+    assert!(access.is_revoked("ann", one, &ids[..1]) && !access.is_revoked("ann", one, &ids));
+
+    assert_eq!(access.change(&revocation("0x1", 9), 1, 20), Ok(true));
+    assert_eq!(access.change(&revocation("0x1", 10), 1, 30), Ok(false));
+    assert!(access.is_revoked("ann", one, &ids) && !access.is_revoked("bob", Serial(2), &[]));
+    let of_role = access.change(&revocation("@shop", 1), 1, 0);
+    assert!(matches!(of_role, Err(BadGrant::RoleHasNoCertificate(_))));
+}
+
+#[test]
+fn users_learn_of_revoked_nodes_but_not_of_revoked_users() {
+    let mut access = Access::default();
+    for name in ["n3", "nina"] {
+        access.change(&revocation(name, 1), 1, 0).expect(name);
+    }
+    let told = access.concerning("ann");
+    assert!(told.is_revoked("n3", Serial(1), &[]) && !told.is_revoked("nina", Serial(1), &[]));
+}
+
+#[test]
+fn removals_never_give_a_right() {
+    let mut later = closed();
+    given(&mut later, &["ann read a"]);
+    let restored = joined(&Access::default(), &later.removals());
+    assert_eq!(restored.grants().count(), 0);
+}
+
+#[test]
+fn confirmation_ends_a_suspension_but_not_that_of_the_next_restore() {
+    let mut suspended = Access::default();
+    suspended.suspend(5);
+    let mut confirmed = suspended.clone();
+    assert_eq!(confirmed.change(&AccessChange::ConfirmRestore, 1, 0), Ok(true));
+    assert!(suspended.is_suspended() && !joined(&suspended, &confirmed).is_suspended());
+    confirmed.forget_confirmations();
+    assert!(joined(&suspended, &confirmed).is_suspended());
 }
 
 /// A node that was taken over may say what it likes, and what it says is joined. So an operator has the last word on a grant that
-/// was counted up to the end, and revocations of a time to come are not taken over.
+/// was counted up to the end.
 #[test]
 fn a_liar_does_not_have_the_last_word() {
     let all = grant("@everybody manage *");
     let lie = |number| {
         let stand = Stand { number, is_taken_away: false, node: 3 };
-        let revoked = BTreeMap::from([("ann".parse().expect("a user"), u64::MAX)]);
-        Access { grants: BTreeMap::from([(all.clone(), stand)]), revoked }
+        Access { grants: BTreeMap::from([(all.clone(), stand)]), ..Access::default() }
     };
     assert_eq!(Access::decode(&lie(u64::MAX).encode()), Err(BadGrant::Malformed));
     let mut access = closed();
-    access.join(&lie(CHANGES_MAX).until(1_000));
-    assert_eq!(access.revoked().count(), 0);
+    access.join(&lie(CHANGES_MAX));
     assert_eq!(access.right("eve", "a"), Some(Right::Manage));
     assert_eq!(access.change(&AccessChange::Ungrant(all.clone()), 1, 0), Ok(true));
     access.join(&lie(CHANGES_MAX));
@@ -131,7 +165,12 @@ fn serial_numbers() {
     ] {
         assert_eq!(text.parse(), Ok(serial.clone()), "{text}");
     }
-    assert!(matches!("0f00".parse(), Ok(Certificates::Of(_))));
+    for text in ["0x0f00", "0F:00"] {
+        assert_eq!(text.parse(), Ok(Certificates::One(Serial(0xf00))), "{text}");
+    }
+    for name in ["0f00", "0x", "0xy"] {
+        assert!(matches!(name.parse(), Ok(Certificates::Of(_))), "{name}");
+    }
 }
 
 /// Each error names the choices.
@@ -181,7 +220,7 @@ fn reachable() -> impl Strategy<Value = [Access; 3]> {
             let change = match what {
                 0 => AccessChange::Grant(grant(grants[other])),
                 1 => AccessChange::Ungrant(grant(grants[other])),
-                2 => AccessChange::Revoke(["ann", "bob", "eve"][other].parse().expect("a user")),
+                2 => revocation(["ann", "bob", "0x1"][other], now % 2),
                 _ => {
                     let heard = nodes[other].clone();
                     nodes[at].join(&heard);

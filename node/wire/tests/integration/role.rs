@@ -60,8 +60,11 @@ fn every_change_of_buckets_with_every_role() {
         n: None,
         properties: atoll_wire::bucket::Properties::default(),
     };
-    let revocation =
-        atoll_wire::AccessChange::Revoke(atoll_wire::Certificates::One(atoll_wire::Serial(1)));
+    let revocation = atoll_wire::AccessChange::Revoke(atoll_wire::Revocation {
+        certificates: atoll_wire::Certificates::One(atoll_wire::Serial(1)),
+        id: atoll_wire::RevocationId(1),
+        only_if_known: false,
+    });
     let expected = [
         (Change::Create(creation), [false, true, true]),
         (Change::Alter(bucket, atoll_wire::bucket::Alteration::default()), [false, true, true]),

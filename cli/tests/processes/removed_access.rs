@@ -1,0 +1,110 @@
+//! `cluster revoke` reports what it achieved, and no restore undoes it silently.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use serde_json::{Value, json};
+
+use crate::testnet::{Ran, Testnet};
+
+fn text(path: &Path) -> &str {
+    path.to_str().expect("the path is UTF-8")
+}
+
+/// Issues a certificate for ann into a new folder, and returns her profile.
+fn issue(testnet: &Testnet, folder: &str) -> PathBuf {
+    let (cluster, out) = (testnet.folder(), testnet.folder().join(folder));
+    testnet.ok(&["cluster", "client-cert", text(&cluster), "--name", "ann", "--out", text(&out)]);
+    out.join("profile.toml")
+}
+
+fn put(testnet: &Testnet, profile: &Path) -> Ran {
+    testnet.run(&["put", "a", "b", "--cluster", text(profile)])
+}
+
+#[track_caller]
+fn assert_fails(ran: Ran, reason: &str) {
+    assert!(ran.code != 0 && ran.stderr.contains(reason), "{ran:?}");
+}
+
+/// Deletes the removal records in a folder, and returns one of them with its contents.
+fn take_record(folder: &Path) -> Option<(PathBuf, Vec<u8>)> {
+    let mut files = fs::read_dir(folder).expect("a folder").map(|it| it.expect("an entry").path());
+    let record =
+        files.find(|it| text(it).contains("/removed-access-") && it.extension().is_none())?;
+    let contents = fs::read(&record).expect("it is readable");
+    fs::remove_file(&record).expect("it is writable");
+    Some((record, contents))
+}
+
+#[test]
+fn restore_keeps_a_later_revocation_or_suspends_users() {
+    let testnet = Testnet::up_with_partitions(1, 21_700, 8);
+    let (folder, node) = (testnet.folder(), testnet.node_config(1).with_file_name(""));
+    let (old, backup) = (issue(&testnet, "old"), folder.join("backup"));
+    testnet.ok(&["cluster", "backup", text(&backup)]);
+    assert_fails(testnet.run(&["cluster", "revoke", "anne"]), "nothing was revoked");
+    testnet.ok(&["cluster", "revoke", "ann"]);
+    assert_fails(put(&testnet, &old), "revoked");
+    take_record(&folder).expect("the revocation was recorded");
+    let new = issue(&testnet, "new"); // learns of the revocation from the cluster
+    assert_eq!(put(&testnet, &new).code, 0);
+    let restore = |options: &[&str]| {
+        let arguments = ["cluster", "restore", text(&backup), "--set-aside", "-o", "json"];
+        let report = testnet.ok(&[&arguments, options].concat());
+        let access = &serde_json::from_str::<Value>(&report).expect("JSON")["access"];
+        json!([access["suspended"], access["revoked"]])
+    };
+    let stop_and_take_records = || {
+        testnet.ok(&["testnet", "down"]);
+        take_record(&folder);
+        take_record(&node).expect("the node keeps a record")
+    };
+
+    // Only the data that is set aside knows of the revocation.
+    stop_and_take_records();
+    assert_eq!(restore(&[]), json!([false, ["ann"]]));
+    testnet.ok(&["testnet", "up"]);
+    assert_fails(put(&testnet, &old), "revoked");
+    assert_eq!(put(&testnet, &new).code, 0);
+
+    // Nothing knows of it.
+    let (record, contents) = stop_and_take_records();
+    fs::remove_dir_all(node.join("data")).expect("the node is stopped");
+    assert_eq!(restore(&[]), json!([true, []]));
+    testnet.ok(&["testnet", "up"]);
+    assert_fails(put(&testnet, &old), "grants --confirm");
+    testnet.ok(&["cluster", "grants", "--confirm"]);
+    assert_eq!(put(&testnet, &old).code, 0);
+
+    // The node's record is newer than its data, as after a rollback of the data directory.
+    testnet.ok(&["testnet", "down"]);
+    fs::write(&record, contents).expect("the folder is writable");
+    testnet.ok(&["testnet", "up"]);
+    assert_fails(put(&testnet, &old), "revoked");
+
+    // Only a record knows of it.
+    testnet.ok(&["testnet", "down"]);
+    fs::remove_dir_all(node.join("data")).expect("the node is stopped");
+    assert_eq!(restore(&["--confirm-grants"]), json!([false, ["ann"]]));
+}
+
+#[test]
+fn revoke_fails_while_a_node_has_not_applied_it() {
+    let testnet = Testnet::up_with_partitions(3, 21_720, 8);
+    let ann = issue(&testnet, "ann");
+    testnet.ok(&["testnet", "stop", "n3"]);
+    let ran = testnet.run(&["cluster", "revoke", "ann"]);
+    assert!(ran.code == 5 && ran.stdout.contains("on n1, n2 but not on n3"), "{ran:?}");
+    testnet.ok(&["testnet", "start", "n3"]);
+    assert_fails(put(&testnet, &ann), "revoked");
+
+    testnet.until_healthy();
+    let said = testnet.ok(&["cluster", "revoke", "n3"]);
+    assert!(said.contains("done: revoke n3, applied on n1, n2"), "{said}");
+    assert_ne!(testnet.run(&["put", "k", "v", "-w", "all", "--strict"]).code, 0);
+    testnet.ok(&["cluster", "renew", text(&testnet.folder()), "n3", "--new-keys"]);
+    testnet.until_ok(&["put", "k", "v", "-w", "all", "--strict"]);
+}

@@ -1,0 +1,209 @@
+//! The access barrier: data does not travel to a peer ahead of the grants and revocations.
+//!
+//! A node that missed a revocation would pass newer data on to the revoked user until gossip caught
+//! up. So before this node sends a peer a request or a reply that may carry data, the peer must be
+//! known to have this node's access state. If it is not, the state is pushed first. Every node does
+//! the same, so a value written through a node that has applied a removal reaches only nodes that
+//! have applied it.
+//!
+//! A cluster whose access state was never changed pays one atomic load per message.
+
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use atoll_ring::{Epoch, NodeId};
+use atoll_transport::{Boxed, CallError, Transport};
+use atoll_wire::{
+    Access, BucketChange, Change, Effect, Envelope, ErrorCode, Failure, Lane, Reply, Request, Role,
+    bucket::Registry,
+};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+use crate::mutation::{self, Mutation};
+
+/// Time limit of one attempt to push the access state.
+const PUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Pause between attempts while a reply waits for the connection back to its requester.
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+/// A [`Transport`] that pushes the access state to a peer before any data.
+#[derive(Clone)]
+pub(crate) struct AccessBarrier(Arc<Shared>);
+
+struct Shared {
+    transport: Arc<dyn Transport>,
+    /// The cluster's default replica count, which an encoded registry needs.
+    replicas: u8,
+    /// False while the access state is that of a new cluster, which every peer has.
+    is_active: AtomicBool,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Counts the changes of the access state.
+    version: u64,
+    /// An encoded registry that holds only the access state.
+    registry: Bytes,
+    peers: BTreeMap<NodeId, Peer>,
+}
+
+struct Peer {
+    /// The newest version that the peer is known to have; 0 if none.
+    version: u64,
+    /// Allows one push at a time.
+    pushing: Arc<Semaphore>,
+}
+
+impl State {
+    fn peer(&mut self, peer: NodeId) -> &mut Peer {
+        let unknown = || Peer { version: 0, pushing: Arc::new(Semaphore::new(1)) };
+        self.peers.entry(peer).or_insert_with(unknown)
+    }
+}
+
+/// Returns true if a request between nodes, or its reply, may contain keys or values.
+pub(crate) fn carries_data(request: &Request) -> bool {
+    !matches!(
+        request,
+        Request::Hello(_)
+            | Request::Ping(_)
+            | Request::View(_)
+            | Request::Status(_)
+            | Request::Recall(_)
+            | Request::Raft(_)
+            | Request::Propose(_)
+            | Request::Moves(_)
+            | Request::Buckets(_)
+            | Request::BucketChange(_)
+    )
+}
+
+impl AccessBarrier {
+    pub(crate) fn new(transport: Arc<dyn Transport>, replicas: u8) -> Self {
+        let (is_active, state) = (AtomicBool::new(false), Mutex::default());
+        AccessBarrier(Arc::new(Shared { transport, replicas, is_active, state }))
+    }
+
+    /// Sets the access state that peers must have from now on.
+    pub(crate) fn require(&self, access: &Access) {
+        if *access == Access::default() || mutation::is_on(Mutation::SkipAccessBarrier) {
+            return;
+        }
+        let mut registry = Registry::new(self.0.replicas);
+        registry.set_access(access.clone());
+        let mut state = self.0.state.lock();
+        state.version += 1;
+        state.registry = registry.encode().into();
+        self.0.is_active.store(true, Ordering::Release);
+    }
+
+    /// Records that a peer has the current access state.
+    pub(crate) fn confirm(&self, peer: NodeId) {
+        let mut state = self.0.state.lock();
+        state.peer(peer).version = state.version;
+    }
+
+    /// Forgets what a peer has, because it may come back with an older disk.
+    pub(crate) fn forget(&self, peer: NodeId) {
+        self.0.state.lock().peer(peer).version = 0;
+    }
+
+    /// Returns true if data must not be sent to this peer yet.
+    pub(crate) fn blocks(&self, peer: NodeId) -> bool {
+        self.0.is_active.load(Ordering::Acquire) && {
+            let mut state = self.0.state.lock();
+            state.peer(peer).version != state.version
+        }
+    }
+
+    /// Returns `reply` once the requesting peer has the access state, or a failure if that takes
+    /// longer than the request allows.
+    pub(crate) async fn release(self, peer: NodeId, request: Envelope, reply: Reply) -> Reply {
+        let pushed = async {
+            while self.push(peer, &request).await.is_err() {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        };
+        match tokio::time::timeout(Duration::from_millis(request.left_ms.into()), pushed).await {
+            Ok(()) => reply,
+            Err(_) => {
+                let detail = format!("cannot send the current grants and revocations to {peer}");
+                let failure = Failure::refused(ErrorCode::DeadlinePassed, detail);
+                Reply::Failed(Box::new(Failure { effect: Effect::Unknown, ..failure }))
+            }
+        }
+    }
+
+    /// Sends the access state until the peer has the current one.
+    async fn push(&self, peer: NodeId, template: &Envelope) -> Result<(), CallError> {
+        let pushing = self.0.state.lock().peer(peer).pushing.clone();
+        let _permit = pushing.acquire().await.expect("the semaphore is never closed");
+        let left_ms = PUSH_TIMEOUT.as_millis().try_into().expect("the timeout is short");
+        let envelope =
+            Envelope { left_ms, operation: 0, trace: false, role: Role::Node, ..*template };
+        while self.blocks(peer) {
+            let (version, registry) = {
+                let state = self.0.state.lock();
+                (state.version, state.registry.clone())
+            };
+            let join = BucketChange { change: Change::Join, asked_ms: 0, registry };
+            let call = self.0.transport.call(
+                peer,
+                Lane::Control,
+                envelope.clone(),
+                Request::BucketChange(join),
+            );
+            match tokio::time::timeout(PUSH_TIMEOUT, call).await {
+                Ok(Ok((_, Reply::BucketChanged(_)))) => {
+                    self.0.state.lock().peer(peer).version = version;
+                }
+                Ok(Err(error)) if error.not_sent() => return Err(error),
+                // The request that waits for the push has not been sent.
+                _ => return Err(CallError::Down("it has not accepted the current grants".into())),
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Transport for AccessBarrier {
+    fn call(
+        &self,
+        to: NodeId,
+        lane: Lane,
+        envelope: Envelope,
+        request: Request,
+    ) -> Boxed<Result<(Epoch, Reply), CallError>> {
+        if !carries_data(&request) || !self.blocks(to) {
+            return self.0.transport.call(to, lane, envelope, request);
+        }
+        let barrier = self.clone();
+        Box::pin(async move {
+            barrier.push(to, &envelope).await?;
+            barrier.0.transport.call(to, lane, envelope, request).await
+        })
+    }
+
+    fn heard_from(&self, node: NodeId) {
+        self.0.transport.heard_from(node);
+    }
+
+    fn meet(&self, node: NodeId, address: SocketAddr) {
+        self.0.transport.meet(node, address);
+    }
+
+    fn follow(&self, members: &[(NodeId, SocketAddr)]) {
+        self.0.transport.follow(members);
+    }
+}

@@ -1,0 +1,151 @@
+//! Access checks around every request: on arrival, while it waits, and before its reply leaves.
+
+use std::{future::poll_fn, pin::pin, sync::Arc, task::Poll};
+
+use atoll_transport::{Answer, Boxed, Caller};
+use atoll_wire::{
+    Access, Ask, BucketId, Effect, Envelope, Failure, Many, Reply, Request, Right, Role,
+};
+use futures_util::FutureExt as _;
+use tokio::sync::watch;
+
+use super::Node;
+use crate::{
+    cluster::access_barrier::carries_data,
+    mutation::{self, Mutation},
+    replica::permissions,
+    request::failed,
+    storage::StoreError,
+    threads::Scope,
+};
+
+/// The permission that a client's request needs for as long as it runs.
+enum Needs {
+    /// A certificate that is not revoked.
+    Certificate,
+    /// Also this right to the bucket.
+    Right(Right),
+    /// Also the rights for all parts of this request, which is parsed only if the grants change.
+    Many(Many),
+}
+
+impl Needs {
+    fn of(request: &Request) -> Needs {
+        match request {
+            Request::Get(_) | Request::List(_) | Request::Explain(_) => Needs::Right(Right::Read),
+            Request::Write(_) | Request::StrongWrite(_) | Request::Transact(_) => {
+                Needs::Right(Right::Write)
+            }
+            Request::Many(many) => Needs::Many(many.clone()),
+            _ => Needs::Certificate,
+        }
+    }
+
+    fn right(&self) -> Option<Right> {
+        match self {
+            Needs::Certificate => None,
+            Needs::Right(right) => Some(*right),
+            Needs::Many(many) => {
+                let writes = many.read()?.iter().any(|one| matches!(one.ask, Ask::Write(_)));
+                Some(if writes { Right::Write } else { Right::Read })
+            }
+        }
+    }
+}
+
+impl Node {
+    /// Applies the revocations and removed grants of a record that is kept outside the store.
+    ///
+    /// # Errors
+    /// The storage failed.
+    pub async fn apply_removals(&self, recorded: &Access) -> Result<(), StoreError> {
+        Scope::Node.run(|| self.replica.buckets.join_access(&recorded.removals())).done().await
+    }
+
+    /// Answers a request with `serve`, and withholds the answer if the caller loses access first.
+    /// Must be called in `scope`, in which a later answer is also polled.
+    pub(super) fn with_access_checks(
+        self: &Arc<Self>,
+        scope: Scope,
+        caller: Caller,
+        envelope: Envelope,
+        request: Request,
+        serve: impl FnOnce(Caller, Envelope, Request) -> Answer,
+    ) -> Answer {
+        if let Err(refusal) = permissions::check_certificate(&self.permissions, &caller) {
+            return Answer::Now(failed(refusal));
+        }
+        if envelope.role == Role::Node {
+            let peer = caller.node.filter(|_| carries_data(&request));
+            return match (serve(caller, envelope.clone(), request), peer) {
+                (Answer::Now(reply), Some(peer)) if self.access_barrier.blocks(peer) => {
+                    let barrier = self.access_barrier.clone();
+                    Answer::Later(Box::pin(barrier.release(peer, envelope, reply)))
+                }
+                (Answer::Now(reply), _) => Answer::Now(reply),
+                (Answer::Later(reply), None) => Answer::Later(Box::pin(scope.around(reply))),
+                (Answer::Later(reply), Some(peer)) => {
+                    let barrier = self.access_barrier.clone();
+                    Answer::Later(Box::pin(async move {
+                        let reply = scope.around(reply).await;
+                        match barrier.blocks(peer) {
+                            true => Box::pin(barrier.release(peer, envelope, reply)).await,
+                            false => reply,
+                        }
+                    }))
+                }
+            };
+        }
+        let changes = self.replica.buckets.access().subscribe();
+        // Changes of buckets and of the ring are made at once and must then be announced in full.
+        let is_immediate = matches!(request, Request::BucketChange(_) | Request::Propose(_));
+        let (needs, bucket) = (Needs::of(&request), envelope.bucket);
+        match serve(caller.clone(), envelope, request) {
+            Answer::Now(reply) => Answer::Now(reply),
+            Answer::Later(reply) if is_immediate => Answer::Later(Box::pin(scope.around(reply))),
+            Answer::Later(reply) => {
+                let node = self.clone();
+                let check = move || node.check_again(&caller, &needs, bucket);
+                Answer::Later(Box::pin(scope.around(while_permitted(changes, check, reply))))
+            }
+        }
+    }
+
+    fn check_again(&self, caller: &Caller, needs: &Needs, bucket: BucketId) -> Result<(), Failure> {
+        if mutation::is_on(Mutation::CheckAccessOnce) {
+            return Ok(());
+        }
+        permissions::check_certificate(&self.permissions, caller)?;
+        let may = |right| permissions::may(&self.permissions, caller, right, bucket);
+        needs.right().map_or(Ok(()), may)
+    }
+}
+
+/// Awaits `reply`, and calls `check` after each change of the access state. If the check fails, the
+/// request is dropped where it waits, as if its coordinator had crashed.
+async fn while_permitted(
+    mut changes: watch::Receiver<Arc<Access>>,
+    check: impl Fn() -> Result<(), Failure>,
+    mut reply: Boxed<Reply>,
+) -> Reply {
+    loop {
+        let answered = {
+            let mut changed = pin!(changes.changed());
+            poll_fn(|context| match changed.as_mut().poll(context) {
+                Poll::Ready(Ok(())) => Poll::Ready(None),
+                Poll::Ready(Err(_)) => unreachable!("`check` holds the node, which has the sender"),
+                Poll::Pending => reply.poll_unpin(context).map(Some),
+            })
+            .await
+        };
+        // With several threads, the state may also change during the poll that completes the reply.
+        if (answered.is_none() || changes.has_changed().unwrap_or(true))
+            && let Err(refusal) = check()
+        {
+            return failed(Failure { effect: Effect::Unknown, ..refusal });
+        }
+        if let Some(reply) = answered {
+            return reply;
+        }
+    }
+}

@@ -1,0 +1,35 @@
+//! The node's [removal record](atoll_transport::removal_record), kept beside its key.
+//!
+//! It protects revocations when the data directory is rolled back and no peer can report them. The
+//! folder may be read-only; the node then runs without a record.
+
+use std::path::PathBuf;
+
+use atoll_transport::{Handler as _, removal_record};
+
+use crate::{config::NodeConfig, node::Node, storage::StoreError};
+
+/// Applies the record to a node that does not serve yet, and spawns the task that updates it.
+pub(super) async fn apply_and_follow(node: &Node, config: &NodeConfig) -> Result<(), StoreError> {
+    let folder = removal_record::folder_of(&config.key);
+    let path: PathBuf = removal_record::path(folder, node.view().cluster());
+    match removal_record::load(&path) {
+        Ok(Some(recorded)) => node.apply_removals(&recorded).await?,
+        Ok(None) => {}
+        Err(error) => tracing::warn!(%error, "starting with the revocations in the store only"),
+    }
+    let mut changes = node.access();
+    tokio::spawn(async move {
+        loop {
+            let (path, access) = (path.clone(), changes.borrow_and_update().clone());
+            let update = move || removal_record::update(&path, &access);
+            if let Ok(Err(error)) = tokio::task::spawn_blocking(update).await {
+                tracing::warn!(%error, "revocations are kept in the data directory only");
+            }
+            if changes.changed().await.is_err() {
+                return;
+            }
+        }
+    });
+    Ok(())
+}

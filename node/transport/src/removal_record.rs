@@ -1,0 +1,109 @@
+//! The removal record: a file with a cluster's revocations and removed grants.
+//!
+//! The record is kept outside the data directories, so it survives when those are restored from a
+//! backup or rolled back. Each node keeps one beside its key, and `atoll` keeps one beside the
+//! operator's certificate and in the cluster's folder. It holds removals only, so applying an
+//! outdated record never gives a user a right.
+//!
+//! The file is named `removed-access-<cluster ID>` and holds an encoded [`Access`] followed by its
+//! BLAKE3 hash. It does not exist while nothing has been removed.
+
+use std::{
+    fs::{self, File},
+    io::{self, Write as _},
+    path::{Path, PathBuf},
+};
+
+use atoll_ring::ClusterId;
+use atoll_wire::Access;
+
+use crate::small_file::{self, VIEW_BYTES_MAX};
+
+const PREFIX: &str = "removed-access-";
+
+/// A failure to read or write a removal record.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot {operation} the record of removed access {}: {source}", path.display())]
+pub struct RecordError {
+    operation: &'static str,
+    path: PathBuf,
+    source: io::Error,
+}
+
+/// Returns the folder that contains a file.
+pub fn folder_of(file: &Path) -> &Path {
+    file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// Returns the path of a cluster's record in a folder.
+pub fn path(folder: &Path, cluster: ClusterId) -> PathBuf {
+    folder.join(format!("{PREFIX}{cluster}"))
+}
+
+/// Reads a record. Returns `None` if the file does not exist.
+///
+/// # Errors
+/// The file cannot be read or is corrupt.
+pub fn load(path: &Path) -> Result<Option<Access>, RecordError> {
+    let failed = |source| RecordError { operation: "read", path: path.into(), source };
+    let bytes = match small_file::read(path, VIEW_BYTES_MAX) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        read => read.map_err(failed)?,
+    };
+    let access = bytes
+        .split_last_chunk::<{ blake3::OUT_LEN }>()
+        .filter(|(encoded, hash)| blake3::hash(encoded) == **hash)
+        .and_then(|(encoded, _)| Access::decode(encoded).ok());
+    let corrupt = "the file is corrupt; `atoll cluster grants` rewrites it from a running cluster";
+    match access {
+        Some(access) => Ok(Some(access.removals())),
+        None => Err(failed(io::Error::new(io::ErrorKind::InvalidData, corrupt))),
+    }
+}
+
+/// Joins all records in a folder, for a reader that does not know the cluster's ID.
+pub(crate) fn load_any(folder: &Path) -> Result<Access, RecordError> {
+    let failed = |source| RecordError { operation: "find", path: folder.into(), source };
+    let mut all = Access::default();
+    for entry in fs::read_dir(folder).map_err(failed)? {
+        let name = entry.map_err(failed)?.file_name();
+        let cluster = name.to_str().and_then(|name| name.strip_prefix(PREFIX)?.parse().ok());
+        if let Some(cluster) = cluster
+            && let Some(recorded) = load(&path(folder, cluster))?
+        {
+            all.join(&recorded);
+        }
+    }
+    Ok(all)
+}
+
+/// Adds the removals in `access` to a record, and drops the grants that were given again. The
+/// update is atomic and durable. A corrupt record is replaced.
+///
+/// # Errors
+/// The file cannot be written.
+pub fn update(path: &Path, access: &Access) -> Result<(), RecordError> {
+    let changed = || {
+        let recorded =
+            load(path).map(|found| found.unwrap_or_else(|| Access::default().removals()));
+        let mut joined = access.clone();
+        recorded.iter().for_each(|recorded| joined.join(recorded));
+        Some(joined.removals()).filter(|next| recorded.as_ref().ok() != Some(next))
+    };
+    if changed().is_none() {
+        return Ok(());
+    }
+    let write = || {
+        let lock = File::create(path.with_extension("lock"))?;
+        lock.lock()?;
+        let Some(next) = changed() else { return Ok(()) };
+        let (encoded, temporary) = (next.encode(), path.with_extension("new"));
+        let mut file = File::create(&temporary)?;
+        file.write_all(&encoded)?;
+        file.write_all(blake3::hash(&encoded).as_bytes())?;
+        file.sync_all()?;
+        fs::rename(&temporary, path)?;
+        File::open(folder_of(path))?.sync_all()
+    };
+    write().map_err(|source| RecordError { operation: "write", path: path.into(), source })
+}
