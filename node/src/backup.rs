@@ -35,7 +35,7 @@ use crate::{
         strong::{is_strong, owner},
     },
     request::{activity::Activity, failed},
-    storage::{Snapshot, Space, rows},
+    storage::{Snapshot, Space, guard::RowRange, rows},
     threads::Scope,
 };
 
@@ -249,7 +249,8 @@ impl Backups {
                 // No key is empty, so this row stands for the partition as a whole.
                 let row = rows::data(partition, Token(0), bucket, b"");
                 if view.owners(partition).first(n).contains(replica.cluster.id)
-                    && !owner::may_vote(replica, &row, None)
+                    && (!owner::may_vote(replica, &row, None)
+                        || replica.quarantine.has_range(&RowRange::of_partition(partition), n))
                 {
                     status.mark_incomplete(partition.0);
                 }

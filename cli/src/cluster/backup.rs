@@ -211,8 +211,8 @@ fn verify_and_print(folder: &Path, view: Option<&View>, format: Format) -> Resul
     }
     if *damaged_rows > 0 {
         output::warn(format!(
-            "{damaged_rows} rows were already damaged on their nodes; after a restore they are \
-             repaired from other replicas, and cannot be read if there is none"
+            "{damaged_rows} rows or key ranges were already damaged on their nodes; after a \
+             restore they are repaired from other replicas, or unreadable if there is none"
         ));
     }
     Ok(())

@@ -75,8 +75,8 @@ pub struct PartialTransaction {
 pub struct Report {
     /// The number of rows that were read.
     pub rows: u64,
-    /// The number of rows that were already damaged on their node. A restored node repairs them
-    /// from other replicas.
+    /// The number of rows and key ranges that were already damaged on their node. A restored node
+    /// repairs them from other replicas.
     pub damaged_rows: u64,
     /// The problems found; empty if the backup passed.
     pub problems: Vec<Problem>,
@@ -100,7 +100,10 @@ pub fn verify(set: &BackupSet, files: Files, mut progress: impl FnMut(u64, u64))
                 if row.space == Space::Meta && row.name == rows::VIEW {
                     epoch = view_of(&row.value).map(|view| view.epoch());
                 }
-                report.damaged_rows += u64::from(row.space != Space::Meta && row.record.is_none());
+                report.damaged_rows += u64::from(match row.space {
+                    Space::Meta => row.name.starts_with(rows::RANGE),
+                    _ => row.record.is_none(),
+                });
                 contents.first_pass(row);
             }
             report.rows += page.len() as u64;

@@ -27,6 +27,7 @@ use tokio::time::sleep;
 
 use crate::{
     cluster::{Cluster, blind, r, values, w},
+    damaged_ranges::lose_keys,
     strong::{N, Strong, put},
     transactions::{by, part},
 };
@@ -290,4 +291,25 @@ async fn damaged_record_is_restored_as_damaged_and_never_as_absent() {
     sleep(Duration::from_secs(120)).await;
     assert_eq!(values(&cluster.get(N[0], "repairable", &r(3)).await.unwrap()), ["v"]);
     cluster.get(N[0], "lost", &r(1)).await.expect_err("all copies are damaged");
+}
+
+/// The range covers one key in the middle of a partition.
+#[tokio::test(start_paused = true)]
+async fn owner_with_a_damaged_range_does_not_count_towards_coverage() {
+    let cluster = Cluster::start(3).await;
+    Strong::create(&cluster).await.done(N[0], "key", put("v")).await;
+    cluster.settle().await;
+    let (row, _) = cluster.store(N[1]).synced(Space::Data).remove(0);
+    cluster.isolate(N[1]);
+    lose_keys(cluster.store(N[1]), &row, Some(&row), None);
+    cluster.settle().await;
+
+    let error = back_up(&cluster, &[N[2]]).await.unwrap_err();
+    assert!(
+        matches!(&error, BackupError::Uncovered(found) if found.incomplete == [N[1]].into()),
+        "{error:?}"
+    );
+    let backup = back_up(&cluster, &[]).await.expect("n1 and n3 have the key");
+    let report = verify(&BackupSet::open(backup.path()).unwrap(), Files::All, |_, _| ());
+    assert!(report.problems.is_empty() && report.damaged_rows > 0, "{report:?}");
 }
