@@ -241,6 +241,7 @@ fn number_above_all(replica: &LocalReplica, answers: &[(NodeId, Reply)]) {
 /// Something is lost: all that the node owns is in doubt from now on. The writes belong into the commit before which nothing
 /// more is acknowledged.
 fn doubt_all(replica: &LocalReplica, why: &str) -> Vec<Write> {
+    crate::replica::quarantine::sole_copies_lost(replica);
     let outdated = replica.lifecycle.note_loss();
     replica.lifecycle.note_proof(); // doubt says from here on what its answers count for
     let seen_to = Write { space: Space::Meta, row: Bytes::from_static(rows::LOST), value: None };

@@ -258,6 +258,25 @@ fn key_rows(row: &Bytes, damaged: Option<Bytes>) -> Vec<Write> {
     vec![name, Write { space: Space::Quarantine, row: row.clone(), value: damaged }]
 }
 
+/// Quarantines all keys of the buckets with one replica, after the node has lost data. No other
+/// owner can tell what they held, so a missing key is not known to be absent. An operator who
+/// restores a backup has already accepted the loss.
+pub(crate) fn sole_copies_lost(replica: &LocalReplica) {
+    let registry = replica.buckets.registry();
+    let has_any = registry.entries().any(|(_, entry)| !entry.dropped && entry.definition.n == 1);
+    // The only node of a cluster does not start after a loss unless it is told to.
+    if !has_any || replica.lifecycle.began.is_restored || replica.cluster.others().is_empty() {
+        return;
+    }
+    let view = replica.cluster.view();
+    let is_first = |at: &Partition| view.owners(*at).first(1).contains(replica.cluster.id);
+    for rows in view.partitions().all().filter(is_first).map(RowRange::of_partition) {
+        if let Err(error) = replica.disk.guard().quarantine(rows, Loss::Keys { copies: 1 }) {
+            return replica.disk.give_up(error);
+        }
+    }
+}
+
 /// Makes a record and its digest agree if either lies in a range that has not been verified yet,
 /// and quarantines the key if the digest shows that the record is stale. Returns true if it may
 /// have changed the rows.

@@ -227,6 +227,24 @@ async fn wiped_replica_does_not_pass_for_an_intact_copy_of_a_lost_range() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_copy_on_a_wiped_node_is_corrupt_until_the_loss_is_accepted() {
+    let mut cluster = Cluster::start_of(3, 1, HintLimits::default()).await;
+    let owner = cluster.owners("k")[0];
+    cluster.put(owner, "k", "v", &blind(), &w(1)).await.expect("up");
+    cluster.wipe(owner);
+    cluster.boot(owner).await;
+    cluster.release_exchange();
+    sleep(REPAIR).await;
+    for via in NODES {
+        let read = cluster.get(via, "k", &r(1)).await;
+        assert_eq!(read.expect_err("it is lost").code, ErrorCode::Corrupt);
+    }
+    accept_loss(&cluster).await;
+    assert_nothing_quarantined(&cluster).await;
+    cluster.get(owner, "k", &r(1)).await.expect("the loss is accepted");
+}
+
+#[tokio::test(start_paused = true)]
 pub async fn key_stays_quarantined_if_its_quarantine_row_is_lost() {
     let mut cluster = Cluster::start_of(1, 1, HintLimits::default()).await;
     cluster.put(NODES[0], "k", "v", &blind(), &w(1)).await.expect("up");

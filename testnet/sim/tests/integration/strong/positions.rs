@@ -155,6 +155,12 @@ fn only_owner_that_lost_its_disk_continues_above_its_revisions() {
         let lost = store(&bucket, owner, "ann", Condition::None).await.expect("up");
         cluster.wipe(owner);
         cluster.boot(owner).await;
+        let accept = atoll_wire::RepairRun { partition: None, accept_loss: true };
+        cluster
+            .client()
+            .call(owner, atoll_wire::Request::RepairRun(accept), 2000)
+            .await
+            .expect("up");
         sleep(DOUBT).await;
         store(&bucket, owner, "ben", Condition::None).await.expect("up") > lost
     });
