@@ -227,6 +227,11 @@ pub struct InitArgs {
     /// How many days the first certificates are good
     #[arg(long, value_name = "DAYS", default_value_t = 365)]
     days: u32,
+
+    /// If a replica is unreachable after a node's start: `serve` trusts the node's disk, `wait` keeps
+    /// it out of strong and strict quorums. Written to each node.toml
+    #[arg(long, value_name = "serve|wait", default_value_t)]
+    unverified_start: atoll_node::UnverifiedStart,
 }
 
 /// A new user.
@@ -410,12 +415,13 @@ pub async fn run(command: ClusterCommand, cluster: Option<&str>, format: Format)
 }
 
 fn init(args: InitArgs, format: Format) -> Result<()> {
-    let InitArgs { folder, nodes, replicas, partitions, days } = args;
+    let InitArgs { folder, nodes, replicas, partitions, days, unverified_start } = args;
     let partitions = Partitions::new(partitions).map_err(Failed::refused)?;
     let valid = Valid::days(days)?;
     let members = members(nodes);
     let plan = Plan { members, replicas, partitions, valid };
     let (cluster, warnings) = Cluster::create(&folder, plan)?;
+    cluster.add_node_setting("unverified_start", &unverified_start.to_string())?;
     warnings.into_iter().for_each(output::warn);
     let expires = expires_in(days);
     let view = cluster.view();

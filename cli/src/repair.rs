@@ -65,7 +65,8 @@ pub struct RunArgs {
     partition: Option<u32>,
 
     /// Take what is left for the whole truth: of keys whose every copy was damaged, and of strong keys of which too many owners have lost
-    /// their disks to know what was agreed on. They answer again, and what the lost copies alone held is lost for good
+    /// their disks to know what was agreed on. They answer again, and what the lost copies alone held is lost for good. Restarted nodes
+    /// with `unverified_start = "wait"` stop waiting for unreachable replicas
     #[arg(long)]
     accept_loss: bool,
 

@@ -249,7 +249,7 @@ impl Backups {
                 // No key is empty, so this row stands for the partition as a whole.
                 let row = rows::data(partition, Token(0), bucket, b"");
                 if view.owners(partition).first(n).contains(replica.cluster.id)
-                    && (!owner::may_vote(replica, &row, None)
+                    && (!owner::may_vote(replica, &row)
                         || replica.quarantine.has_range(&RowRange::of_partition(partition), n))
                 {
                     status.mark_incomplete(partition.0);

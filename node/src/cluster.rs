@@ -7,7 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use atoll_antientropy::Secret;
-use atoll_ring::{Epoch, NodeId, Partitions, Token, View};
+use atoll_ring::{Epoch, MemberState, NodeId, Partitions, Token, View};
 use atoll_transport::Transport;
 use atoll_wire::{BucketId, Envelope, Request, Role, limits::TIMEOUT_MS_MAX};
 use parking_lot::RwLock;
@@ -26,7 +26,8 @@ pub(crate) mod batch;
 pub(crate) mod catch_up;
 pub(crate) mod failure_detector;
 pub(crate) mod hybrid_clock;
-pub(crate) mod peer_commits;
+pub(crate) mod restart_fence;
+pub(crate) mod starts;
 pub(crate) mod view_confirmation;
 
 use authorization::Stranded;
@@ -34,7 +35,8 @@ use batch::Batches;
 use catch_up::CatchUp;
 use failure_detector::FailureDetector;
 use hybrid_clock::HybridClock;
-use peer_commits::PeerCommits;
+use restart_fence::RestartFence;
+use starts::Starts;
 use view_confirmation::ViewConfirmation;
 
 /// The cluster as seen from this node.
@@ -52,7 +54,8 @@ pub(crate) struct Cluster {
     pub(crate) view_confirmation: ViewConfirmation,
     pub(crate) catch_up: CatchUp,
     pub(crate) failure_detector: FailureDetector,
-    pub(crate) peer_commits: PeerCommits,
+    pub(crate) starts: Starts,
+    pub(crate) restart_fence: RestartFence,
     pub(crate) hybrid_clock: HybridClock,
     stranded: Stranded,
     batches: Batches,
@@ -63,6 +66,7 @@ impl Cluster {
     #[expect(clippy::too_many_arguments, reason = "each argument is a separate dependency")]
     pub(crate) fn open(
         id: NodeId,
+        start_id: u64,
         view: Arc<View>,
         secret: Secret,
         transport: Arc<dyn Transport>,
@@ -79,7 +83,8 @@ impl Cluster {
             transport,
             tasks,
             partitions: view.partitions(),
-            peer_commits: PeerCommits::open(id, &view, disk.clone())?,
+            starts: Starts::open(disk.clone())?,
+            restart_fence: RestartFence::new(start_id),
             view_confirmation: ViewConfirmation::open(&disk)?,
             catch_up: CatchUp::default(),
             failure_detector: FailureDetector::of(members.filter(|other| *other != id)),
@@ -108,9 +113,20 @@ impl Cluster {
         members.into_iter().map(|member| member.id).filter(|other| *other != self.id).collect()
     }
 
-    /// Whether every other member has said what it remembers of this node, so that no more can turn out to be missing.
-    pub(crate) fn was_told_by_all(&self) -> bool {
-        self.peer_commits.unasked().is_empty()
+    /// Returns how many of the other members have acknowledged this node's start, and how many
+    /// there are. Members that were declared dead are left out.
+    pub(crate) fn start_acknowledgements(&self) -> (usize, usize) {
+        let view = self.view();
+        let members = view.members().iter();
+        let others = members.filter(|it| it.id != self.id && it.state != MemberState::Dead);
+        let acknowledged = others.clone().filter(|it| self.starts.is_acknowledged_by(it.id));
+        (acknowledged.count(), others.count())
+    }
+
+    /// Returns true if this node and those that have acknowledged its start are a majority.
+    pub(crate) fn is_start_known_to_majority(&self) -> bool {
+        let (acknowledged, others) = self.start_acknowledgements();
+        2 * (acknowledged + 1) > others + 1
     }
 
     /// Looks whether the view is known to be new enough by now.

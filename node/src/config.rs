@@ -15,6 +15,7 @@
 //! scrub_days = 14                 # optional: how long it takes to read everything once, looking for damage
 //! clock_bound_ms = 500            # optional: further off than that a node takes no `lww` writes
 //! threads = 4                     # optional: for requests; as many as there are cores
+//! unverified_start = "serve"      # optional: or "wait" for unreachable replicas after a start
 //! ```
 
 use std::{
@@ -32,7 +33,7 @@ use atoll_transport::{
     small_file::{self, SETTINGS_BYTES_MAX},
 };
 use atoll_wire::limits::TIMEOUT_MS_MAX;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 /// How long a scrub takes unless the settings say otherwise. Disks find about one damaged sector per disk and year; two
 /// weeks keep two copies from being damaged at the same time, and cost a disk with 100 GB less than 0.1 MB/s.
@@ -72,6 +73,40 @@ pub const COLLECTION_PERIOD: Duration = Duration::from_secs(8);
 /// nowhere. A shorter delay is therefore safe only if no request has a longer timeout.
 pub const RECOVERY_DELAY: Duration = Duration::from_millis(TIMEOUT_MS_MAX as u64);
 
+/// What a node does after a start if it cannot reach a replica that it must synchronize with.
+///
+/// The node cannot tell whether its disk has lost a write that only that replica holds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum UnverifiedStart {
+    /// Trust the disk, take part in quorums, and synchronize when the replica returns.
+    #[default]
+    Serve,
+    /// Stay out of strong and strict quorums until the replica returns or an operator intervenes.
+    Wait,
+}
+
+impl std::str::FromStr for UnverifiedStart {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text {
+            "serve" => Ok(UnverifiedStart::Serve),
+            "wait" => Ok(UnverifiedStart::Wait),
+            _ => Err("expected `serve` or `wait`".into()),
+        }
+    }
+}
+
+impl std::fmt::Display for UnverifiedStart {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.write_str(match self {
+            UnverifiedStart::Serve => "serve",
+            UnverifiedStart::Wait => "wait",
+        })
+    }
+}
+
 /// The settings of one node.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
@@ -104,6 +139,8 @@ pub struct NodeConfig {
     ///
     /// One thread needs the least processor time per request. Choose fewer than the cores where other programs need some.
     pub threads: Option<NonZeroUsize>,
+    /// What the node does after a start if a replica is unreachable.
+    pub unverified_start: UnverifiedStart,
     /// Delays that tests shorten. The configuration file cannot set them.
     pub timers: Timers,
 }
@@ -142,6 +179,7 @@ struct Document {
     scrub_days: Option<u32>,
     clock_bound_ms: Option<u64>,
     threads: Option<usize>,
+    unverified_start: Option<UnverifiedStart>,
 }
 
 /// More threads than this are taken for a typing error.
@@ -257,6 +295,7 @@ impl NodeConfig {
             scrub_period,
             clock_bound,
             threads: read.threads.map(threads).transpose()?,
+            unverified_start: read.unverified_start.unwrap_or_default(),
             timers: Timers::default(),
         })
     }
@@ -314,6 +353,7 @@ mod tests {
             ("format = 1", "format = 1\nhint_hours_max = 0", "hint_hours_max"),
             ("format = 1", "format = 1\nthreads = 0", "one per core"),
             ("format = 1", "format = 1\nthreads = 4000", "1 to 1024"),
+            ("format = 1", "format = 1\nunverified_start = \"yes\"", "`serve` or `wait`"),
             ("format = 1", "format = 1\nscrub_days = 0", "scrub_days"),
             ("format = 1", "format = 1\nscrub_days = 0.5", "scrub_days"),
             ("format = 1", "format = 1\nclock_bound_ms = 0", "clock_bound_ms"),

@@ -56,7 +56,7 @@ mod threads;
 pub use clock::{Clock, SimulatedClock, SkewedClock, SystemClock};
 pub use config::{
     CLOCK_BOUND, COLLECTION_PERIOD, ConfigError, HintLimits, NodeConfig, RECOVERY_DELAY,
-    SCRUB_PERIOD,
+    SCRUB_PERIOD, UnverifiedStart,
 };
 pub use coordinate::MENDS_MAX;
 pub use membership::startup::LOST_WORDS;

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use crate::{
     clock::Clock,
     cluster::Cluster,
-    replica::{LocalReplica, buckets::Buckets, lifecycle::Lifecycle},
+    replica::{LocalReplica, lifecycle::Lifecycle},
     request::failed,
     storage::{StoreError, Write, commit::Disk},
     tasks::Tasks,
@@ -70,7 +70,6 @@ pub struct Membership {
     disk: Arc<Disk>,
     tasks: Arc<Tasks>,
     lifecycle: Arc<Lifecycle>,
-    buckets: Arc<Buckets>,
     pub(crate) log: Arc<dyn MembershipLog>,
     adopter: Weak<dyn ViewAdopter>,
 }
@@ -87,7 +86,6 @@ impl Membership {
             disk: replica.disk.clone(),
             tasks: replica.cluster.tasks.clone(),
             lifecycle: replica.lifecycle.clone(),
-            buckets: replica.buckets.clone(),
             log,
             adopter,
         }

@@ -77,7 +77,7 @@ pub enum Mutation {
     ReuseActor,
     /// A node that finds nobody to ask goes on as if its directory were what it left behind, and counters do not jump.
     TrustCopy,
-    /// What the others remember of a node is ignored.
+    /// A later start that a peer remembers is ignored.
     IgnoreMemory,
     /// A node that has lost memory counts as an owner by the view that it found.
     TrustView,
@@ -85,6 +85,16 @@ pub enum Mutation {
     SameCounters,
     /// A process that starts under the name of another one is not told.
     TwoProcesses,
+    /// A replica counts towards quorums after a start without having synchronized.
+    SkipRecovery,
+    /// A replica counts after a start when it has synchronized with one other owner.
+    RecoverFromOne,
+    /// A recovering replica does not take over its peers' promises.
+    SkipPromiseTransfer,
+    /// A coordinator counts a vote that a replica cast before it restarted.
+    SkipRestartFence,
+    /// A record that was copied during recovery counts as accepted.
+    CopyIsVote,
     /// What a session has seen is ignored.
     ForgetSession,
     /// A session's increment that is repeated counts again.
@@ -107,12 +117,10 @@ pub enum Mutation {
     ReadUnfinished,
     /// A repair brings a strong key to owners that have promised more.
     RepairAgainstPromise,
-    /// An owner that has lost its memory votes on strong keys under the number that it had.
+    /// An owner that has lost its memory votes on strong keys at once.
     VoteAsBefore,
     /// An owner that has lost its memory votes when it has heard one other owner.
     VoteAfterOne,
-    /// An owner that has lost its memory hears the others, but no new era begins.
-    KeepEra,
     /// A change that no majority has accepted is called *not applied*.
     RefusedIsNotApplied,
     /// A first attempt is taken to be as recent as what the node has heard.
@@ -187,7 +195,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All of them.
-    pub const ALL: [Mutation; 87] = [
+    pub const ALL: [Mutation; 91] = [
         Mutation::IgnoreRevocation,
         Mutation::CheckAccessOnce,
         Mutation::SkipAccessBarrier,
@@ -226,6 +234,11 @@ impl Mutation {
         Mutation::TrustView,
         Mutation::SameCounters,
         Mutation::TwoProcesses,
+        Mutation::SkipRecovery,
+        Mutation::RecoverFromOne,
+        Mutation::SkipPromiseTransfer,
+        Mutation::SkipRestartFence,
+        Mutation::CopyIsVote,
         Mutation::ForgetSession,
         Mutation::CountTwice,
         Mutation::RemoveUnseen,
@@ -239,7 +252,6 @@ impl Mutation {
         Mutation::RepairAgainstPromise,
         Mutation::VoteAsBefore,
         Mutation::VoteAfterOne,
-        Mutation::KeepEra,
         Mutation::RefusedIsNotApplied,
         Mutation::RaiseSince,
         Mutation::OneMajority,

@@ -31,9 +31,9 @@ use crate::{
         self, Collection,
         catch_up::{self, Compare},
     },
-    config::HintLimits,
+    config::{HintLimits, UnverifiedStart},
     coordinate::Coordinator,
-    membership::{Membership, MembershipLog, identity, startup},
+    membership::{Membership, MembershipLog, startup},
     rebalance::{self, Rebalance, rebalancer},
     repair::{self, Repair, handoff, quarantine, scrub},
     replica::{
@@ -87,6 +87,8 @@ pub struct Parts {
     pub scrub_period: Duration,
     /// See [`Timers::recovery_delay`](crate::config::Timers::recovery_delay).
     pub recovery_delay: Duration,
+    /// What the node does after a start if a replica is unreachable.
+    pub unverified_start: UnverifiedStart,
     /// The pause between two rounds of tombstone collection. None, on all nodes of a cluster, keeps tombstones and expired values:
     /// for tests that look at them.
     pub collection_period: Option<Duration>,
@@ -141,7 +143,8 @@ impl Node {
             (Past::None | Past::Whole, Some(why)) => Past::Lost(why.into()),
             (past @ (Past::None | Past::Whole), None) => past,
         };
-        let (began, past) = startup::begin(&disk, &view, parts.start_id, past).await?;
+        let (began, past) =
+            startup::begin(&disk, &view, parts.start_id, clock.wall_ms(), past).await?;
 
         let tasks = Arc::new(Tasks::default());
         let traces = Arc::new(Traces::new(id, clock.clone()));
@@ -153,6 +156,7 @@ impl Node {
         let access_barrier = AccessBarrier::new(transport, view.bucket_n());
         let cluster = Arc::new(Cluster::open(
             id,
+            began.id,
             view,
             secret,
             Arc::new(access_barrier.clone()),
@@ -161,8 +165,13 @@ impl Node {
             parts.clock_bound,
             tasks.clone(),
         )?);
-        let vote = identity::kept(&disk)?;
-        let lifecycle = Arc::new(Lifecycle::new(cluster.clone(), disk.clone(), began, past, vote));
+        let lifecycle = Arc::new(Lifecycle::new(
+            cluster.clone(),
+            disk.clone(),
+            began,
+            past,
+            parts.unverified_start,
+        ));
         let replica = Arc::new(LocalReplica::open(
             cluster.clone(),
             lifecycle,
@@ -258,6 +267,27 @@ impl Node {
         outcome.await.unwrap_or_else(|_| Err(StoreError("the node is stopping".into())))
     }
 
+    /// Waits until the node has synchronized with every peer that it can reach.
+    pub async fn synchronized(&self) {
+        while !self.unsynchronized_peers().is_empty() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+
+    /// Returns the reachable peers with which the node has not synchronized since its start. The
+    /// longer repair after a known data loss is reported separately.
+    fn unsynchronized_peers(&self) -> Vec<NodeId> {
+        let is_repairing = self.replica.doubt.covers_any_partition();
+        let mut peers = self.cluster.others();
+        peers.retain(|peer| {
+            let is_pending = || !self.replica.lifecycle.recovery.pending_with(*peer).is_empty();
+            !self.cluster.failure_detector.is_unreachable(*peer)
+                && (!self.cluster.starts.is_acknowledged_by(*peer)
+                    || (!is_repairing && is_pending()))
+        });
+        peers
+    }
+
     /// Begins to serve, under this name.
     fn serve_as(self: &Arc<Self>, actor: Actor) -> Result<(), StoreError> {
         assert!(self.replica.lifecycle.actor().is_none(), "a node rises once");
@@ -265,6 +295,7 @@ impl Node {
         self.cluster.confirm_view(); // there may be nobody to hear
         for other in self.cluster.others() {
             self.care_for(other);
+            self.repair.advance_recovery(other);
         }
         for gone in
             self.replica.hints.targets().into_iter().filter(|to| self.view().member(*to).is_none())
@@ -272,7 +303,6 @@ impl Node {
             self.tasks.spawn_in(Scope::Shared, handoff::deliver(self.repair.clone(), gone));
         }
         self.tasks.spawn(rebalancer::watch(self.rebalance.clone()));
-        self.tasks.spawn(identity::watch(self.membership.clone()));
         self.tasks.spawn(trees::grow(self.replica.clone()));
         self.tasks.spawn(revision_floor::maintain(self.replica.clone()));
         self.tasks.spawn(quarantine::watch(self.replica.clone()));
@@ -332,9 +362,12 @@ impl Node {
         &self.replica.disk
     }
 
-    /// Whether every other member has said what it remembers of this node, so that no more can turn out to be missing.
-    pub fn was_told_by_all(&self) -> bool {
-        self.cluster.was_told_by_all()
+    /// Returns true if the node has announced its start to all members and has synchronized with
+    /// all other owners, so that a rollback before the start no longer matters.
+    pub fn is_recovered(&self) -> bool {
+        let (acknowledged, all) = self.cluster.start_acknowledgements();
+        let is_pending = |partition| self.replica.lifecycle.recovery.is_pending(partition);
+        acknowledged == all && !self.view().partitions().all().any(is_pending)
     }
 
     /// Notes what operators do, and who is refused, from now on.
@@ -359,6 +392,7 @@ impl Node {
     }
 
     /// Begins no comparisons with other owners until told otherwise. For tests that look at hints or reads alone.
+    /// Meanwhile recovery after a start trusts the disk and fetches nothing.
     pub fn hold_exchange(&self, held: bool) {
         self.repair.hold(held);
     }

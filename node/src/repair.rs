@@ -11,7 +11,7 @@
 //! begins, and when.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -54,6 +54,9 @@ const ROUNDS_MAX: usize = 4;
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(8);
 
+/// Replaces [`PAUSE_MIN`] during recovery after a start, when quorums wait for the comparison.
+const RECOVERY_PAUSE_MIN: Duration = Duration::from_millis(100);
+
 /// When the one who need not begin does so after all, because it has not known for so long that all is equal: writes go on,
 /// and what the other one finds only that one knows.
 const CONFIRM_AFTER: Duration = Duration::from_secs(9);
@@ -92,6 +95,8 @@ struct Peer {
     differs_since: Option<Instant>,
     /// It may have forgotten something.
     in_doubt: bool,
+    /// `in_doubt` and `forgotten` come from the peer's current process.
+    has_reported: bool,
     /// As [`Roots::forgotten`].
     forgotten: u64,
     /// Everything was equal then.
@@ -202,7 +207,16 @@ impl Repair {
     pub(crate) fn knows_strong(&self, peer: NodeId, partition: Partition) -> bool {
         let state = self.state.lock();
         let known = state.peers.get(&peer);
-        known.is_some_and(|known| !known.in_doubt && known.forgotten & bit(partition) == 0)
+        known.is_some_and(|known| {
+            known.has_reported && !known.in_doubt && known.forgotten & bit(partition) == 0
+        })
+    }
+
+    /// Discards what a peer's previous process reported about lost data.
+    pub(crate) fn note_restart(&self, peer: NodeId) {
+        if let Some(known) = self.state.lock().peers.get_mut(&peer) {
+            known.has_reported = false;
+        }
     }
 
     /// Whether a peer has said that it may have lost something.
@@ -216,6 +230,7 @@ impl Repair {
         let now = self.clock.now();
         let mut state = self.state.lock();
         let Some(known) = state.peers.get_mut(&peer) else { return };
+        known.has_reported = true;
         known.forgotten = theirs.forgotten;
         known.in_doubt = !theirs.vouched; // whichever view it has: a node that lost memory makes a new one
         if epoch != self.cluster.view().epoch() {
@@ -229,7 +244,7 @@ impl Repair {
             if ours.vouched && theirs.vouched {
                 known.all_agreed = Some(now);
             }
-            if theirs.vouched && self.replica.lifecycle.has_vote() {
+            if theirs.vouched && self.cluster.starts.is_acknowledged_by(peer) {
                 let shared = self.replica.trees.shared(peer);
                 let shared = shared.iter().map(|tree| tree.partition);
                 self.replica
@@ -251,6 +266,28 @@ impl Repair {
         if !known.in_doubt {
             known.agreed.extend(trees.into_iter().map(|tree| (tree, at)));
         }
+    }
+
+    /// Returns the partitions that can now be synchronized with a peer for recovery after the
+    /// start. A comparison counts only if it begins after the peer has moved its restart fence.
+    fn to_recover_from(&self, peer: NodeId) -> BTreeSet<Partition> {
+        match self.cluster.starts.is_acknowledged_by(peer) {
+            true => self.replica.lifecycle.recovery.pending_with(peer),
+            false => BTreeSet::new(),
+        }
+    }
+
+    /// Continues recovery after a peer has been reached, or has been found unreachable.
+    pub(crate) fn advance_recovery(&self, peer: NodeId) {
+        let recovery = &self.replica.lifecycle.recovery;
+        if recovery.is_complete() || self.replica.lifecycle.actor().is_none() {
+            return;
+        }
+        if self.held.load(Ordering::Relaxed) {
+            recovery.synchronized(peer, self.to_recover_from(peer), self.cluster.view().epoch());
+        }
+        recovery.skip_unreachable();
+        self.changed.notify_waiters();
     }
 
     /// Waits until it is our turn to compare with a peer.
@@ -283,6 +320,7 @@ impl Repair {
             true => (true, !self.replica.doubt.to_compare_with(peer).is_empty()),
             false => (false, false),
         };
+        let owed = owed || !self.to_recover_from(peer).is_empty();
         let now = self.clock.now();
         let state = self.state.lock();
         let Some(known) = state.peers.get(&peer) else { return Begin::Whenever };
@@ -329,18 +367,20 @@ impl Repair {
 
     /// A comparison is over.
     fn ended(&self, peer: NodeId, how: Round, now: Instant) {
+        let is_recovering = !self.to_recover_from(peer).is_empty();
+        let shortest = if is_recovering { RECOVERY_PAUSE_MIN } else { PAUSE_MIN };
         let mut state = self.state.lock();
         let Some(known) = state.peers.get_mut(&peer) else { return };
         known.pause = match how {
             Round::More => Duration::ZERO,
-            Round::Done | Round::Broken => (known.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX),
+            Round::Done | Round::Broken => (known.pause * 2).clamp(shortest, PAUSE_MAX),
         };
         known.not_before = Some(now + known.pause);
     }
 
     /// Puts comparisons first in line: of one partition or of all.
     pub(crate) fn run(&self, partition: Option<Partition>) -> RepairStarted {
-        let mut partitions = std::collections::BTreeSet::new();
+        let mut partitions = BTreeSet::new();
         let mut state = self.state.lock();
         for (peer, known) in &mut state.peers {
             let shared = self.replica.trees.shared(*peer);

@@ -20,6 +20,7 @@ pub(crate) mod lifecycle;
 pub(crate) mod permissions;
 pub(crate) mod place;
 pub(crate) mod quarantine;
+pub(crate) mod recovery;
 pub(crate) mod strays;
 pub(crate) mod strong;
 pub(crate) mod trees;
@@ -294,32 +295,27 @@ pub(crate) fn before(
     Ok(read(replica, row)?.map(Before::from))
 }
 
-/// What this node can say of a key to this peer, or to a client.
-pub(crate) fn known(
-    replica: &LocalReplica,
-    row: &Bytes,
-    peer: Option<NodeId>,
-) -> Result<(Known, Doubt), StoreError> {
+/// What this node can say of a key.
+pub(crate) fn known(replica: &LocalReplica, row: &Bytes) -> Result<(Known, Doubt), StoreError> {
     let known = match read(replica, row)? {
         Some(record) => Known::State(record),
         None if replica.quarantine.covers(row) => Known::Corrupt,
         None if mutation::is_on(Mutation::EmptyIsTruth) => return Ok((Known::Nothing, Doubt::No)),
         None => Known::Nothing,
     };
-    Ok((known, doubt(replica, row, peer)))
+    Ok((known, doubt(replica, row)))
 }
 
 /// What this node can say to a peer that holds a state with this digest.
 fn compared(
     replica: &LocalReplica,
     row: &Bytes,
-    peer: Option<NodeId>,
     theirs: Digest,
 ) -> Result<(Known, Doubt), StoreError> {
     if replica.disk.digest(row) == Some(theirs) {
-        return Ok((Known::Same, doubt(replica, row, peer)));
+        return Ok((Known::Same, doubt(replica, row)));
     }
-    let (known, doubt) = known(replica, row, peer)?;
+    let (known, doubt) = known(replica, row)?;
     let Known::State(record) = &known else { return Ok((known, doubt)) };
     let (summary, note) = (record.summary(), record.note.as_ref());
     let outline = Outline::of(note, &record.state, summary, record.bytes.len());
@@ -328,7 +324,7 @@ fn compared(
 }
 
 /// Whether this node may once have known more of a key.
-pub(crate) fn doubt(replica: &LocalReplica, row: &Bytes, peer: Option<NodeId>) -> Doubt {
+pub(crate) fn doubt(replica: &LocalReplica, row: &Bytes) -> Doubt {
     match () {
         () if replica.quarantine.covers(row) => Doubt::Damaged,
         () if mutation::is_on(Mutation::VoteAsBefore)
@@ -338,8 +334,30 @@ pub(crate) fn doubt(replica: &LocalReplica, row: &Bytes, peer: Option<NodeId>) -
         }
         () if replica.doubt.covers(row) => Doubt::Forgetful,
         () if strong::has_no_word(replica, row) => Doubt::Forgetful,
-        () if replica.lifecycle.must_hear(peer) => Doubt::Unheard,
-        () => Doubt::No,
+        () => match rows::partition_of_data(row) {
+            Some(partition) => doubt_since_start(replica, partition, buckets::of_row(row)),
+            None => Doubt::No,
+        },
+    }
+}
+
+/// Returns how far the keys of a bucket in this partition have been verified since the start.
+pub(crate) fn doubt_since_start(
+    replica: &LocalReplica,
+    partition: Partition,
+    bucket: BucketId,
+) -> Doubt {
+    let recovery = &replica.lifecycle.recovery;
+    if replica.lifecycle.may_be_outdated() && !mutation::is_on(Mutation::SkipRecovery) {
+        return Doubt::Unheard;
+    }
+    if recovery.is_complete() {
+        return Doubt::No;
+    }
+    let view = replica.cluster.view();
+    match recovery.doubt(partition, view.owners(partition).first(replica.buckets.copies(bucket))) {
+        Doubt::Partial if strong::is_strong(replica, bucket) => Doubt::No,
+        doubt => doubt,
     }
 }
 
@@ -372,7 +390,6 @@ pub(crate) fn row_of(cluster: &Cluster, bucket: BucketId, key: &[u8]) -> (Partit
 /// Answers a fetch.
 pub(crate) fn fetch(
     replica: &Arc<LocalReplica>,
-    peer: Option<NodeId>,
     envelope: &Envelope,
     fetch: &Fetch,
     due: Due,
@@ -402,8 +419,8 @@ pub(crate) fn fetch(
     };
     let known = match (fetch.hints, fetch.held) {
         (true, _) => hints_of(replica, envelope.bucket, &fetch.key).map(|known| (known, Doubt::No)),
-        (false, Some(held)) => compared(replica, &row, peer, Digest(held)),
-        (false, None) => known(replica, &row, peer),
+        (false, Some(held)) => compared(replica, &row, Digest(held)),
+        (false, None) => known(replica, &row),
     };
     replica.traces.note(due, Deed::OwnCopyRead);
     let found = |known, doubt, state: Bytes| {
@@ -411,7 +428,10 @@ pub(crate) fn fetch(
         let is_longer = fetch.bytes_max > 0 && length > fetch.bytes_max;
         let (longer, state) = if is_longer { (length, Bytes::new()) } else { (0, state) };
         let floor = if fetch.hints { Floor::NONE } else { KeyFloor::of(replica, &row).held };
-        Fetched { known, doubt, trace: None, longer, same: false, promised: outbid, floor, state }
+        let (copied, fence) =
+            (owner::holds_copy(replica, &row), replica.cluster.restart_fence.token());
+        let (same, promised) = (false, outbid);
+        Fetched { known, doubt, trace: None, longer, same, promised, copied, fence, floor, state }
     };
     let reply = match known {
         Ok((Known::Nothing, doubt)) => Reply::Fetched(found(false, doubt, Bytes::new())),
@@ -553,7 +573,7 @@ fn take_in(
         }
         None if is_strong => {
             let taken = owner::accept(replica, &row, Kept(incoming), replicate.ack)?;
-            counts = owner::may_vote(replica, &row, None); // only now has its record been looked at
+            counts = owner::may_vote(replica, &row); // only now has its record been looked at
             match taken {
                 owner::Taken::In(ticket) => ticket,
                 owner::Taken::Outbid(promised) => {
@@ -612,6 +632,7 @@ impl TakenIn {
                     trace: None,
                     may_be_outdated,
                     promised: outbid,
+                    fence: replica.cluster.restart_fence.token(),
                 })
             }
             Err(failure) => failed(failure),

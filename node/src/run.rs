@@ -230,6 +230,7 @@ async fn serve(
         hint_limits: config.hint_limits,
         scrub_period: config.scrub_period,
         recovery_delay: config.timers.recovery_delay,
+        unverified_start: config.unverified_start,
         collection_period: Some(config.timers.collection_period),
         clock_bound: config.clock_bound,
         certificate: renewal.state(),
@@ -260,6 +261,7 @@ async fn serve(
         if let Err(error) = node.rise().await {
             return error;
         }
+        Scope::Node.around(node.synchronized()).await;
         ready(config.node, config.listen);
         std::future::pending().await
     };

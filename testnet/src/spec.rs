@@ -8,6 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use atoll_node::UnverifiedStart;
 use atoll_ring::{
     ClusterId, Member, MemberState, NodeId, Partitions, PartitionsError, PlacementWarning, View,
     ViewError,
@@ -41,6 +42,8 @@ pub struct Wish {
     pub ephemeral: bool,
     /// Its nodes may be broken on purpose, from now on.
     pub allow_faults: bool,
+    /// What its nodes do after a start if a replica is unreachable, from their next start on.
+    pub unverified_start: Option<UnverifiedStart>,
 }
 
 /// What a testnet is.
@@ -67,9 +70,12 @@ pub struct Spec {
     pub first_port: u16,
     /// Whether it is removed at its end.
     pub ephemeral: bool,
-    /// Whether its nodes may be broken on purpose. The one thing that a later `up` may change, from no to yes.
+    /// Whether its nodes may be broken on purpose. A later `up` may change this from no to yes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_faults: bool,
+    /// Passed to each node as `--unverified-start`, if set. A later `up` may change it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unverified_start: Option<UnverifiedStart>,
 }
 
 /// Why a wish cannot be met. Nothing was changed.
@@ -196,6 +202,7 @@ impl Wish {
             first_port: base_port,
             ephemeral: self.ephemeral,
             allow_faults: self.allow_faults,
+            unverified_start: self.unverified_start,
         };
         asked.check_numbers()?;
         let (_, warnings) = asked.view()?;
@@ -223,6 +230,7 @@ impl Spec {
             first_port: ports::BASE_PORT,
             ephemeral: false,
             allow_faults: false,
+            unverified_start: None,
         };
         asked.check_numbers()?;
         Ok(asked)

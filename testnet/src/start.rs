@@ -224,6 +224,7 @@ impl Launcher {
             let cores = std::thread::available_parallelism().map_or(1, usize::from);
             command.env(THREADS, (cores / testnet.nodes().len().max(1)).max(1).to_string());
         }
+        command.args(testnet.spec().unverified_start.map(|it| format!("--unverified-start={it}")));
         command.args(&self.node_arguments);
         command.current_dir(node.folder());
         let since = Instant::now();

@@ -126,6 +126,15 @@ impl Testnet {
         self.asked.save(&self.folder)
     }
 
+    /// Sets what the nodes do after their next start if a replica is unreachable.
+    pub(crate) fn set_unverified_start(
+        &mut self,
+        mode: atoll_node::UnverifiedStart,
+    ) -> Result<(), FileError> {
+        self.asked.unverified_start = Some(mode);
+        self.asked.save(&self.folder)
+    }
+
     /// Who came and went since it was made.
     #[must_use]
     pub fn grown(&self) -> &Grown {

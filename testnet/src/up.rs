@@ -118,6 +118,9 @@ pub async fn up(
         }
         testnet.allow_faults()?;
     }
+    if let Some(mode) = wish.unverified_start {
+        testnet.set_unverified_start(mode)?;
+    }
     if !is_new && !runs {
         check_ports(&testnet)?;
         credentials::issue(&testnet)?;

@@ -185,9 +185,9 @@ fn nonsense(chance: &mut SeededRng) -> Request {
         15 => Request::Batch(Batch { requests: tail }),
         13 => Request::Propose(Propose { command: tail }),
         14 => {
-            let commit = atoll_wire::Commit { sequence: number, chain: number };
+            let start = atoll_wire::Start { number, id: number };
             let node = small.into();
-            Request::Recall(Recall { node, start_id: number, found: commit, commit })
+            Request::Recall(Recall { node, start })
         }
         _ => Request::BucketChange(BucketChange {
             change: Change::Join,

@@ -176,6 +176,6 @@ fn a_restored_directory_is_a_new_incarnation() {
     fs::rename(&backup, &data).expect("ours");
     testnet.ok(&["testnet", "start", "n2"]);
     assert_ne!(incarnation(&testnet, 2), 0);
-    assert!(testnet.log(2).contains("remembers its commit"), "{}", testnet.log(2));
+    assert!(testnet.log(2).contains("remembers a start"), "{}", testnet.log(2));
     all_are_found_through(&testnet, "n2");
 }

@@ -153,6 +153,11 @@ pub struct UpArgs {
     /// Let the nodes be broken on purpose; kept by each later start, restart and add
     #[arg(long)]
     allow_faults: bool,
+
+    /// If a replica is unreachable after a node's start: `serve` trusts the node's disk, `wait` keeps
+    /// it out of strong and strict quorums. Applies from each node's next start [default: serve]
+    #[arg(long, value_name = "serve|wait")]
+    unverified_start: Option<atoll_node::UnverifiedStart>,
 }
 
 /// Which testnets to end.

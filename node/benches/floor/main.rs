@@ -352,6 +352,7 @@ impl Handler for Acknowledges {
 
     fn handle(self: Arc<Self>, _: Caller, _: Envelope, _: Request) -> Answer {
         Answer::Now(Reply::Replicated(Replicated {
+            fence: 0,
             durable: true,
             trace: None,
             may_be_outdated: false,

@@ -186,6 +186,18 @@ fn remark(status: &NodeStatus) -> Option<String> {
     if !status.rising.is_empty() {
         remarks.push(format!("starting: {}", status.rising));
     }
+    let names = |nodes| node_names(nodes).unwrap_or_default().join(", ");
+    if status.rising.is_empty() && !status.unheard.is_empty() {
+        remarks.push(format!("recovering: synchronizes with {}", names(&status.unheard)));
+    }
+    if !status.waits_for.is_empty() {
+        let missing = names(&status.waits_for);
+        remarks.push(format!(
+            "recovering: waits for {missing} before it counts in strong and strict requests (start \
+             {missing}, or run `atoll repair run --accept-loss` and, if the loss is permanent, \
+             `atoll cluster leave --dead`)"
+        ));
+    }
     if status.partitions_in_doubt > 0 {
         let (partitions, why) = (status.partitions_in_doubt, &status.doubt);
         remarks.push(format!("in doubt: {partitions} partitions to be compared, because {why}"));
@@ -223,6 +235,10 @@ pub fn collection_waits(status: &NodeStatus) -> Option<String> {
     Some(format!("tombstones have not been collected for {lag}: {why}"))
 }
 
+fn node_names(nodes: &[u32]) -> Option<Vec<String>> {
+    (!nodes.is_empty()).then(|| nodes.iter().map(|node| NodeId(*node).to_string()).collect())
+}
+
 fn status_document(status: &NodeStatus) -> impl Serialize {
     object! {
         version: &status.version,
@@ -246,6 +262,10 @@ fn status_document(status: &NodeStatus) -> impl Serialize {
         durable_sequence: status.durable_sequence,
         // what it waits for before it serves anybody
         ?rising: unless_empty(&status.rising),
+        // reachable nodes with which it has not synchronized since its start
+        ?synchronizes_with: node_names(&status.unheard),
+        // unreachable nodes without which it does not count in strong and strict requests
+        ?waits_for: node_names(&status.waits_for),
         // why it doubts what it holds
         ?doubt: unless_empty(&status.doubt),
         partitions_in_doubt: status.partitions_in_doubt,

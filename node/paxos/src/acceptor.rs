@@ -21,6 +21,8 @@ impl Stamped for Record {
 pub struct Acceptor<R = Record> {
     promised: Ballot,
     record: R,
+    /// The record came from [`Acceptor::recover`] and has not been accepted since.
+    is_copy: bool,
 }
 
 /// Something newer was promised, or accepted, already.
@@ -34,7 +36,13 @@ impl<R: Stamped> Acceptor<R> {
     /// What an owner has on its disk. Whoever has accepted a record has promised its ballot.
     #[must_use]
     pub fn new(promised: Ballot, record: R) -> Self {
-        Acceptor { promised: promised.max(record.stamp().ballot), record }
+        Acceptor { promised: promised.max(record.stamp().ballot), record, is_copy: false }
+    }
+
+    /// Like [`Acceptor::new`], for a stored record that came from [`Acceptor::recover`].
+    #[must_use]
+    pub fn with_copy(promised: Ballot, record: R) -> Self {
+        Acceptor { is_copy: true, ..Acceptor::new(promised, record) }
     }
 
     /// Promises to accept nothing below a ballot, and shows what it has. The answer counts when the promise is on the disk.
@@ -56,18 +64,35 @@ impl<R: Stamped> Acceptor<R> {
         let stamp = record.stamp();
         self.check(stamp.ballot)?;
         self.promised = stamp.ballot;
+        self.is_copy = false;
         if stamp > self.record.stamp() {
             self.record = record.clone();
         }
         Ok(stamp)
     }
 
-    /// Takes over what another owner has, if that is newer, **whatever was promised**: for an owner that joins, or has lost its memory. It lacks
+    /// Takes over what another owner has, if that is newer, **whatever was promised**: for an owner that joins. It lacks
     /// what others know it to have, and a promise is no reason to go on lacking it.
     pub fn copy(&mut self, record: &R) {
         if record.stamp() > self.record.stamp() {
             self.record = record.clone();
         }
+    }
+
+    /// Stores another owner's record if it is newer, regardless of promises, and marks it as a copy.
+    ///
+    /// The owner may have accepted the record before a rollback, so it must report it to proposers
+    /// and readers. It may also have promised to refuse it, so the copy is not a vote.
+    pub fn recover(&mut self, record: &R) {
+        if record.stamp() > self.record.stamp() {
+            *self = Acceptor::with_copy(self.promised, record.clone());
+        }
+    }
+
+    /// Returns true if holding the record does not count towards the majority that chooses it.
+    #[must_use]
+    pub fn is_copy(&self) -> bool {
+        self.is_copy
     }
 
     /// What it has accepted last.

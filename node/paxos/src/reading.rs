@@ -44,6 +44,15 @@ impl<R: Stamped> Reading<R> {
 
     /// An owner has this record, on its disk.
     pub fn heard(&mut self, owner: NodeId, record: &R) -> Step<R> {
+        self.count(owner, record, true)
+    }
+
+    /// Counts an owner that holds this record only as a copy; see [`crate::Acceptor::recover`].
+    pub fn heard_copy(&mut self, owner: NodeId, record: &R) -> Step<R> {
+        self.count(owner, record, false)
+    }
+
+    fn count(&mut self, owner: NodeId, record: &R, is_accepted: bool) -> Step<R> {
         if self.is_completing {
             return Step::Wait; // it was asked to accept by now
         }
@@ -51,7 +60,7 @@ impl<R: Stamped> Reading<R> {
             self.newest = record.clone();
             self.holders = self.nobody.clone();
         }
-        if record.stamp() == self.newest.stamp() {
+        if is_accepted && record.stamp() == self.newest.stamp() {
             self.holders.agree(owner);
         }
         match (self.answered.agree(owner), self.holders.verdict()) {

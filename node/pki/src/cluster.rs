@@ -309,6 +309,19 @@ impl Cluster {
         Ok(Authority::open(&self.folder.join(CA), &key)?)
     }
 
+    /// Appends a string setting to the configuration file of each node.
+    ///
+    /// # Errors
+    /// A file cannot be read or written.
+    pub fn add_node_setting(&self, name: &str, value: &str) -> Result<(), ClusterError> {
+        for member in self.view.members() {
+            let path = self.node_folder(member.id).join(credentials::NODE);
+            let text = format!("{}{name} = {value:?}\n", files::read(&path)?.unwrap_or_default());
+            files::write(&path, &text, files::PUBLIC)?;
+        }
+        Ok(())
+    }
+
     /// Writes everything. What was written is removed again if that fails.
     fn write_all(
         &self,

@@ -44,6 +44,11 @@ Example:
         #[arg(long, env = "ATOLL_THREADS", value_name = "N", value_parser = threads)]
         default_threads: Option<NonZeroUsize>,
 
+        /// If a replica is unreachable after the start: `serve` trusts this node's disk, `wait` keeps
+        /// the node out of strong and strict quorums [default: as in the settings, else serve]
+        #[arg(long, env = "ATOLL_UNVERIFIED_START", value_name = "serve|wait")]
+        unverified_start: Option<atoll_node::UnverifiedStart>,
+
         /// Fault injection
         #[command(flatten)]
         faults: FaultArgs,
@@ -57,12 +62,20 @@ Example:
 impl NodeCommand {
     /// Returns the arguments with which `atolld` runs this command.
     pub fn to_arguments(&self) -> Vec<OsString> {
-        let NodeCommand::Run { config, first_start, default_threads, faults, timers } = self;
+        let NodeCommand::Run {
+            config,
+            first_start,
+            default_threads,
+            unverified_start,
+            faults,
+            timers,
+        } = self;
         let mut config_option = OsString::from("--config=");
         config_option.push(config);
         let mut arguments = vec!["run".into(), config_option];
         arguments.extend(first_start.then(|| "--first-start".into()));
         arguments.extend(default_threads.map(|count| format!("--default-threads={count}").into()));
+        arguments.extend(unverified_start.map(|mode| format!("--unverified-start={mode}").into()));
         arguments.extend(
             faults.to_arguments().into_iter().chain(timers.to_arguments()).map(OsString::from),
         );
@@ -78,7 +91,8 @@ const EXIT_REMOVED: u8 = 12;
 
 /// Runs a node until it receives SIGTERM or SIGINT, or until it fails. Returns the exit code.
 pub fn run(command: NodeCommand) -> ExitCode {
-    let NodeCommand::Run { config, first_start, default_threads, faults, timers } = command;
+    let NodeCommand::Run { config, first_start, default_threads, unverified_start, faults, timers } =
+        command;
     let faults = match faults.faults() {
         Ok(faults) => faults,
         Err(error) => return report(EXIT_REFUSED, &error),
@@ -91,6 +105,7 @@ pub fn run(command: NodeCommand) -> ExitCode {
         Err(error) => return report(EXIT_REFUSED, &error),
     };
     config.threads = config.threads.or(default_threads);
+    config.unverified_start = unverified_start.unwrap_or(config.unverified_start);
     config.timers = timers.timers();
     let ready = |node, address| tracing::info!(%node, %address, "ready");
     match atoll_node::run(config, first_start, faults, ready, stop_signal().boxed_local()) {

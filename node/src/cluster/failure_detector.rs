@@ -79,6 +79,12 @@ impl FailureDetector {
         peers.get(&node).is_some_and(|peer| matches!(peer.state, State::Down(_)))
     }
 
+    /// Returns true if the node is down for a reason other than that it is starting.
+    pub(crate) fn is_unreachable(&self, node: NodeId) -> bool {
+        let peers = self.peers.lock();
+        peers.get(&node).is_some_and(|it| matches!(&it.state, State::Down(why) if why != STARTING))
+    }
+
     /// Whether it has answered lately.
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
         let peers = self.peers.lock();

@@ -134,10 +134,13 @@ async fn fence(
 /// Why this node cannot vouch for a shard, in words that "partition 7" completes.
 fn obstacle_in(collection: &Collection, shard: Shard) -> Result<Option<&'static str>, StoreError> {
     let (partition, epoch) = (shard.partition, collection.cluster.view().epoch());
-    Ok(if !collection.cluster.was_told_by_all() || collection.replica.lifecycle.may_be_outdated() {
+    let (acknowledged, all) = collection.cluster.start_acknowledgements();
+    Ok(if acknowledged < all || collection.replica.lifecycle.may_be_outdated() {
         Some("has not heard all members since its start, and cannot vouch for")
     } else if collection.replica.doubt.covers_partition(partition) {
         Some("has lost data of")
+    } else if collection.replica.lifecycle.recovery.is_pending(partition) {
+        Some("has restarted and not yet synchronized")
     } else if has_damaged_key(&collection.replica, shard) {
         Some("has a damaged record in")
     } else if collection.state.lock().raised.contains(&partition) {

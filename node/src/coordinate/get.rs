@@ -8,7 +8,7 @@
 //! While the partition moves `r` answers are needed among its old owners and among its new ones ([`replica_selection`]). If it changes
 //! under the read, the read begins again: what was answered belongs to a plan that is over.
 //!
-//! An owner that has just started, and has heard from too few others, counts as a fallback does ([`crate::membership::startup`]). An owner in
+//! An owner that has just started, and is still recovering, counts as a fallback does ([`crate::replica::recovery`]). An owner in
 //! doubt ([`crate::replica::doubt`]) may have lost something of the key. What it holds is joined, and its answer does
 //! not count: somebody else is asked in its place. Only when everybody has answered who may hold anything of the key, that is
 //! enough, whoever has lost memory ([`everybody`]).
@@ -113,8 +113,13 @@ async fn read(
     let mut plans = 1;
     let mut room = None;
     loop {
+        let fence = coordinator.cluster.restart_fence.mark();
         let read = Read::start(coordinator, place.clone(), reader.clone(), due, room.clone());
         match read.outcome().await {
+            // a blocking read counts replicas like a write
+            Outcome::Read(..)
+                if reader.repair == Repair::Blocking
+                    && coordinator.cluster.restart_fence.has_moved(fence) => {}
             Outcome::Read(read, joined) => return Ok((read, joined)),
             Outcome::Failed(failure) => return Err(failure),
             Outcome::TooLarge(bytes) => {
@@ -414,7 +419,7 @@ impl Read {
         }
         let asked = self.coordinator.clock.now();
         let known = match who {
-            Who::Owner(_) => replica::known(&self.coordinator.replica, &self.place.row, None),
+            Who::Owner(_) => replica::known(&self.coordinator.replica, &self.place.row),
             Who::StandIn(..) => {
                 let hints = replica::hints_of(
                     &self.coordinator.replica,
@@ -560,6 +565,13 @@ impl Read {
             }
             Fetched::InDoubt(state, _) if mutation::is_on(Mutation::CountDoubt) => {
                 self.count(who, Fetched::State(state));
+            }
+            Fetched::InDoubt(state, Doubt::Partial) => {
+                let fetched = match self.place.meets_only_majorities(&self.reader.quorum) {
+                    true => Fetched::State(state),
+                    false => Fetched::InDoubt(state, Doubt::Unheard),
+                };
+                self.count(who, fetched);
             }
             Fetched::InDoubt(state, Doubt::Unheard) if self.reader.quorum.sloppy() => {
                 self.note(who, Did::Current);

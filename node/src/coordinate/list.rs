@@ -120,7 +120,7 @@ async fn side_by_side(
     let complete_to: Option<Bytes> = ends.map(|answer| answer.last.clone()).min();
     let mut said: BTreeMap<Bytes, Vec<(bool, ScannedRow)>> = BTreeMap::new();
     let have_all_told = have_all_told(&place, &answers);
-    let counts = |answer: &Scanned| have_all_told || answer.doubt == Doubt::No;
+    let counts = |answer: &Scanned| have_all_told || is_counted(&place, &quorum, answer);
     let counted = answers.values().filter(|answer| counts(answer)).count();
     for answer in answers.into_values() {
         let counts = counts(&answer);
@@ -186,7 +186,7 @@ async fn ask_enough(
         let mut wanted = BTreeSet::new();
         for set in &sets {
             let has = |owner: &&NodeId| {
-                answers.get(owner).is_some_and(|answer| answer.doubt == Doubt::No)
+                answers.get(owner).is_some_and(|answer| is_counted(place, quorum, answer))
             };
             let missing = usize::from(quorum.r()).saturating_sub(set.iter().filter(has).count());
             let next = order.iter().filter(|owner| set.contains(owner) && !tried.contains(*owner));
@@ -224,6 +224,16 @@ async fn ask_enough(
         tried.extend(&wanted);
         let asked = wanted.into_iter().map(|owner| ask(replica, place, owner, after, due));
         answers.extend(join_all(asked).await.into_iter().flatten());
+    }
+}
+
+/// Returns true if an owner's answer counts towards the quorum, by the same rules as in a read.
+fn is_counted(place: &Place, quorum: &Quorum, answer: &Scanned) -> bool {
+    match answer.doubt {
+        Doubt::No => true,
+        Doubt::Partial if place.meets_only_majorities(quorum) => true,
+        Doubt::Partial | Doubt::Unheard => quorum.of_read().owners == 0,
+        Doubt::Forgetful | Doubt::Damaged => false,
     }
 }
 
@@ -337,7 +347,7 @@ fn try_scan(
     let doubt = match () {
         () if has_range && !skips_damage => Doubt::Damaged,
         () if replica.doubt.covers_partition(partition) => Doubt::Forgetful,
-        () => Doubt::No,
+        () => crate::replica::doubt_since_start(replica, partition, envelope.bucket),
     };
     Ok(Scanned { last, looked_at, doubt, damaged_copies: 0, rows: Scanned::tail(&found) })
 }

@@ -33,6 +33,7 @@ use super::{
     write::Planned,
 };
 use crate::{
+    cluster::restart_fence::FenceMark,
     mutation::{self, Mutation},
     replica::{self, fence, place::Place},
     request::{Due, SILENCE_SHARE, peer_latency::Leg},
@@ -79,6 +80,8 @@ pub(super) struct Replication {
     hinted: BTreeSet<NodeId>,
     /// Somebody has refused because of a view that we have not seen.
     left_behind: bool,
+    /// Taken at the beginning of the current plan.
+    fence: FenceMark,
 }
 
 /// What other owners are asked for first: an fsynced copy, unless fewer of those are needed than copies.
@@ -139,6 +142,7 @@ impl Replication {
             kept_in_vain: 0,
             hinted: BTreeSet::new(),
             left_behind: false,
+            fence: coordinator.cluster.restart_fence.mark(),
         });
         replication.begin(Some((seat, asked, Some(on_disk))));
         replication
@@ -187,6 +191,14 @@ impl Replication {
         fence::of_own(&self.coordinator.cluster, self.place.partition, self.place.epoch()).is_err()
     }
 
+    /// Returns true if the quorum is met, but may include an owner that has restarted since it
+    /// acknowledged. That matters only if a read must meet more than one owner of this write.
+    fn is_fenced(&self) -> bool {
+        self.quorum.of_write().owners > 1
+            && self.tracker.tally.outcome() == Verdict::Won
+            && self.coordinator.cluster.restart_fence.has_moved(self.fence)
+    }
+
     /// Begins again among the owners of the present view, with the event that we made. Hints of ours stay: they are states.
     fn plan_anew(&mut self) {
         let (coordinator, from) = (self.coordinator.clone(), self.place.epoch());
@@ -202,6 +214,7 @@ impl Replication {
         self.outdated.clear();
         self.kept_in_vain = 0;
         self.left_behind = false;
+        self.fence = coordinator.cluster.restart_fence.mark();
         self.fallbacks = Fallbacks::beside(&coordinator.cluster, &self.place, &self.quorum);
         let owners = self.tracker.owners();
         self.hinted.retain(|owner| owners.contains(owner));
@@ -284,7 +297,8 @@ impl Replication {
     /// Counts answers until the write is won or lost, or time is over; the rest goes on in the background.
     pub(super) async fn until_decided(mut self: Box<Self>) -> Result<Stored, Failure> {
         let mut won_early = false;
-        for plan in 1..=PLANS_MAX {
+        let mut plan = 1;
+        loop {
             while self.tracker.tally.is_pending() && !won_early && !self.is_stale() {
                 match self.hear().await {
                     Heard::Answer(step) => self.count(step),
@@ -298,13 +312,15 @@ impl Replication {
                 self.count(step); // came together with the last one: the receipt shall tell
             }
             let in_time = self.coordinator.clock.now() < self.due.deadline;
-            if !self.is_stale() || !in_time || plan == PLANS_MAX {
+            let is_repeated = if self.is_stale() { plan < PLANS_MAX } else { self.is_fenced() };
+            if !is_repeated || !in_time {
                 break;
             }
+            plan += usize::from(self.is_stale());
             self.plan_anew();
         }
         self.coordinator.traces.note(self.due, Deed::Decided);
-        if self.is_stale() {
+        if self.is_stale() || self.is_fenced() {
             return Err(self.in_vain());
         }
         let verdict = match won_early {

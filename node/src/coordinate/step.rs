@@ -102,6 +102,7 @@ pub(super) fn other_step(
         let outcome = match answer {
             Ok((_, Reply::Replicated(done))) if done.durable || asked == Ack::Written => {
                 let now = coordinator.clock.now();
+                coordinator.cluster.restart_fence.observe(to, done.fence);
                 coordinator.peer_latencies.add(to, Leg::from(asked), now - sent);
                 coordinator.cluster.failure_detector.stored(to, now);
                 coordinator.traces.note_of_others(due, done.trace);

@@ -1,9 +1,8 @@
-//! Under which number a node votes: on the membership log, and on strong keys.
+//! Under which number a node votes on the membership log.
 //!
 //! A vote that is forgotten can be given twice, so a node that has lost memory must never vote as who it was. It drops its
 //! number when it notices (see `startup`), and gets the next one through the membership log itself: the log takes each number
-//! once, and only an answer to the node's very own proposal counts. Data that merge do not wait for any of this; of strong keys the others
-//! learn with the view that promises from before are void.
+//! once, and only an answer to the node's very own proposal counts. Reads and writes do not wait for this.
 //!
 //! ```text
 //!   meta   voter    u64     the number; that of the view must be the same
@@ -19,15 +18,11 @@ use bytes::Bytes;
 use crate::{
     cluster::catch_up,
     membership::{self, Membership},
-    mutation::{self, Mutation},
     storage::{Space, StoreError, Write, commit::Disk, meta, rows},
 };
 
 /// How long the view may take in which the new number stands.
 const VIEW_LIMIT: Duration = Duration::from_secs(2);
-
-/// How often a node without a number looks whether it needs one for strong keys.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// The number under which this node votes; none if it has lost its votes and needs another.
 pub(crate) fn of(disk: &Disk, view: &View, node: NodeId) -> Result<Option<u32>, StoreError> {
@@ -46,40 +41,17 @@ pub(crate) fn write(number: u32) -> Write {
     meta::write_number(Bytes::from_static(rows::VOTER), number.into())
 }
 
-/// Gets a number whenever there are strong keys and the node has none. For ever.
-pub(crate) async fn watch(membership: Arc<Membership>) {
-    let mut held_up = String::new();
-    loop {
-        tokio::time::sleep(LOOK_EVERY).await;
-        if !membership.buckets.any_strong() || membership.lifecycle.has_vote() {
-            continue;
-        }
-        if let Err(why) = renew(&membership).await
-            && why != held_up
-        {
-            tracing::info!(why, "does not vote on strong keys yet");
-            held_up = why;
-        }
-    }
-}
-
 /// Gets the next number. The reason why not is for people.
 pub(crate) async fn renew(membership: &Arc<Membership>) -> Result<(), String> {
     let me = membership.cluster.id;
     let Some(last) = membership.cluster.view().member(me).map(|member| member.incarnation) else {
         return Err("it is no member any more".into());
     };
-    if mutation::is_on(Mutation::KeepEra) {
-        membership.lifecycle.vote_as(Some(last.into()));
-        return Ok(());
-    }
     let incarnation = last + 1;
     let epoch = propose(membership, Command::Incarnation { node: me, incarnation }).await?;
     catch_up::reached(&membership.cluster, epoch, membership.clock.now() + VIEW_LIMIT).await;
     let written = membership.disk.write(vec![write(incarnation)], Ack::Durable);
-    written.done().await.map_err(|error| error.to_string())?;
-    membership.lifecycle.vote_as(Some(incarnation.into()));
-    Ok(())
+    written.done().await.map_err(|error| error.to_string())
 }
 
 /// Proposes something about this node, to whoever leads.

@@ -11,8 +11,7 @@
 //! **Who votes under which name.** A member of the group is a node *with a number* (`Member`), which the view calls its
 //! incarnation. A vote that is forgotten can be given twice, so a node that has lost memory must never vote as who it was. It
 //! gets the next number, through this very log (`identity`), and whoever leads takes the new member in and drops the old one
-//! (`voters`). For the same reason the group of a node begins only when so many other voters have said what they remember of
-//! it that they make a majority with it: one of them would know.
+//! (`voters`). A loss that goes unnoticed is covered by `rejoin`, which runs after every start.
 //!
 //! **How a group begins.** The voters of the first view, each with an empty log in its first life, all write down the same
 //! group. Whoever leads first puts the view into the log (`Line::First`), so that a log is whole in itself.
@@ -43,6 +42,7 @@ use crate::{
 mod network;
 mod recover;
 mod regroup;
+mod rejoin;
 mod runtime;
 mod storage;
 mod voters;
@@ -178,6 +178,8 @@ struct Running {
     raft: Raft<Group>,
     /// Set when the log's first line is applied here.
     begun: Arc<OnceLock<()>>,
+    /// No vote is granted to a log that ends before this; see [`rejoin`].
+    log_floor: Option<LogId>,
 }
 
 impl Running {
@@ -351,11 +353,11 @@ impl Shared {
     /// The story of a message.
     async fn hear(&self, from: NodeId, message: &[u8]) -> Result<Bytes, String> {
         let membership = self.membership().ok_or("the node has ended")?;
-        if !self.is_voter(&membership.cluster.view(), from) {
-            return Err(format!("{from} does not vote on the membership log"));
-        }
         if let Some((&regroup::VERSION, rest)) = message.split_first() {
             return regroup::hear(self, from, rest).await;
+        }
+        if !self.is_voter(&membership.cluster.view(), from) {
+            return Err(format!("{from} does not vote on the membership log"));
         }
         let (to, rest) = network::addressed(message)?;
         if self.member(&membership.cluster).map_err(|e| e.to_string())? != Some(to) {
@@ -369,6 +371,12 @@ impl Shared {
             Question::Append(rpc) => {
                 let answer = running.raft.append_entries(rpc).await.map_err(|e| e.to_string())?;
                 postcard::to_stdvec(&answer)
+            }
+            Question::Vote(rpc) if rpc.last_log_id < running.log_floor => {
+                let (vote, last_log_id) = (running.raft.metrics().borrow().vote, running.log_floor);
+                let refusal =
+                    openraft::raft::VoteResponse { vote, vote_granted: false, last_log_id };
+                postcard::to_stdvec(&refusal)
             }
             Question::Vote(rpc) => {
                 let answer = running.raft.vote(rpc).await.map_err(|e| e.to_string())?;
@@ -441,14 +449,16 @@ impl Shared {
         let view = membership.cluster.view();
         let me = self.member(&membership.cluster).map_err(|error| error.to_string())?;
         let me = me.ok_or("it has lost its votes and needs another number")?;
-        let others = view.voters().iter().filter(|voter| **voter != membership.cluster.id);
-        let said =
-            others.filter(|voter| !membership.cluster.peer_commits.must_ask(**voter)).count();
-        if said < view.voters().len() / 2 {
-            return Err("too few voters have said what they remember of this node".into());
-        }
+        // a number that was obtained since the start has no votes to lose
+        let highest = match membership.lifecycle.began.voter == Some(me.number().into()) {
+            true => rejoin::highest_position(membership).await?,
+            false => rejoin::Position::default(),
+        };
         let (kept, applied) =
             Kept::open(self.disk.clone(), me).await.map_err(|error| error.to_string())?;
+        if let Some(vote) = highest.vote {
+            kept.rejoin(me, vote).await.map_err(|error| error.to_string())?;
+        }
         if let Some(view) = &applied.view
             && view.epoch() > membership.cluster.view().epoch()
         {
@@ -458,10 +468,10 @@ impl Shared {
         let blank = kept.is_blank();
         let machine = Machine::new(self.disk.clone(), Arc::downgrade(membership), applied);
         let begun = machine.begun();
-        let ways = Ways(Arc::downgrade(membership));
+        let ways = Ways { membership: Arc::downgrade(membership), log_floor: highest.last_log_id };
         let raft = Raft::new(me.0, Arc::new(config()), ways, LogStore(kept), machine);
         let raft = raft.await.map_err(|error| error.to_string())?;
-        let running = Running { me, raft, begun };
+        let running = Running { me, raft, begun, log_floor: highest.last_log_id };
         if blank && is_founder(&membership.cluster, me) {
             let founders: BTreeSet<u64> = view
                 .voters()

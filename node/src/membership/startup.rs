@@ -1,42 +1,36 @@
-//! Startup: a node begins to serve under the incarnation that it had, or under a new one.
+//! Startup: the node announces its start to the other members and chooses its incarnation.
 //!
-//! A dot that is given twice erases a write, so a node may go on under its incarnation only if its data directory is what it
-//! left behind. It cannot know that by itself: a directory that was restored from a backup looks whole. The other members
-//! know the last commit that it told them of ([`crate::cluster::peer_commits`]). So it asks them, and waits half a second at most for those
-//! that it cannot reach.
+//! The announcement is the first step of [recovery](crate::replica::recovery). The node waits up to
+//! half a second for unreachable peers and announces itself to them when they appear.
+//!
+//! The replies also keep dots unique. A node may continue its incarnation only from the data
+//! directory of its latest start, and each peer remembers that start:
 //!
 //! ```text
-//!   what the others say                                incarnation   its answers to reads
-//!   no more than it has found, and that is proof       as before     count
-//!   no more than it has found, but too few have said   new           count as those of a fallback, until enough have
-//!   somebody knows more, or it sees itself that        new           in doubt (`doubt`) until it was compared with
-//!   something is missing                                             all other owners
+//!   replies                                            incarnation   data loss
+//!   most other members know of no later start          as before     not known
+//!   too few replies                                    new           not known
+//!   a later start is known, or the node finds a loss   new           known (`replica/doubt`)
 //! ```
 //!
-//! Proof is the word of a majority of the members, itself included, who have seen it serve since they started, or the word of
-//! all members. Nobody has to permit anything: a new incarnation is 32 random bits, and counters jump at each start
-//! ([`crate::replica::leases`]), so a node that finds nobody serves all the same.
-//!
-//! Who is out of reach at the start is asked when it is met ([`ask_late`]). If it knows more, the node takes a new
-//! incarnation and is in doubt from then on, without a stop. If another process still serves under its name, the node ends
-//! before it has acknowledged anything: one of them is a copy.
+//! If another process serves under the node's name, the node exits before it acknowledges anything.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use atoll_antientropy::Actor;
-use atoll_ring::{MemberState, NodeId, Partition, View};
+use atoll_ring::{NodeId, Partition, View};
 use atoll_transport::{Answer, CallError};
-use atoll_wire::{Ack, BucketsQuery, Commit, Lane, Recall, Recalled, Reply, Request};
+use atoll_wire::{Ack, BucketsQuery, Lane, Recall, Recalled, Reply, Request, Start};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 
 use crate::{
-    cluster::{Cluster, peer_commits::knows_more},
+    cluster::{Cluster, failure_detector::STARTING},
     mutation::{self, Mutation},
     replica::{
         LocalReplica,
         buckets::gossip,
-        leases::Leases,
+        leases::{Leases, first_counter},
         lifecycle::{Began, Past},
     },
     storage::{
@@ -69,6 +63,7 @@ pub(crate) async fn begin(
     disk: &Disk,
     view: &View,
     id: u64,
+    wall_ms: u64,
     past: Past,
 ) -> Result<(Began, Past), StoreError> {
     let names = [rows::CLEAN, rows::UNCLEAN_STARTS, rows::VIEW, rows::INCARNATION, rows::LOST];
@@ -89,7 +84,12 @@ pub(crate) async fn begin(
         })?),
         None => 0,
     };
-    let is_first = read(&start)?.is_none(); // of this directory, or of this version
+    let stored = disk.get(Space::Meta, &start)?;
+    let is_first = stored.is_none();
+    let [number, previous_id, counter] =
+        stored.map_or(Ok([0; 3]), |value| meta::open_numbers(&start, &value))?;
+    let previous = Start { number, id: previous_id };
+    let first_counter = first_counter(wall_ms, id, (!is_first && !clean_before).then_some(counter));
     read(&voter)?; // damage to it is found now, and not when the node shall vote
     let is_restored = is_first && read(&lost)?.is_some();
     let past = match read(&lost)? {
@@ -103,7 +103,7 @@ pub(crate) async fn begin(
         Write { space: Space::Meta, row: clean, value: None },
         meta::write_number(starts, unclean_starts),
         meta::write(kept_view, &view),
-        meta::write_number(start, id),
+        meta::write_numbers(start, &[number.saturating_add(1), id, first_counter]),
     ];
     match &past {
         Past::Lost(why) => {
@@ -118,33 +118,27 @@ pub(crate) async fn begin(
         Past::None | Past::Whole => {}
     }
     disk.write(writes, Ack::Durable).done().await?;
-    let commit = disk.commit();
-    Ok((Began { incarnation, unclean_starts, id, commit, is_restored }, past))
+    let voter = super::identity::kept(disk)?;
+    Ok((
+        Began { voter, incarnation, unclean_starts, id, previous, first_counter, is_restored },
+        past,
+    ))
 }
 
-/// Asks the peers what they remember of this node, and returns the actor under which it may serve.
+/// Announces the start to the peers, and returns the actor under which it may serve.
 pub(crate) async fn rise(replica: &LocalReplica, past: Past) -> Result<Actor, StoreError> {
     let others = replica.cluster.others();
-    replica.lifecycle.note_rising("asks the other nodes what they remember of it");
-    let recall = ask_all(&replica.cluster, &others, recall_of(replica));
+    replica.lifecycle.note_rising("announces its start to the other nodes");
+    let recall = ask_all(&replica.cluster, &others, announcement(replica));
     let (answers, ()) = tokio::join!(recall, learn_buckets(replica, &others));
+    let is_new = past == Past::None;
     let mut lost = match past {
         Past::Lost(why) => Some(why),
         Past::None | Past::Whole => None,
     };
-    let (mut agree, mut vouch) = (0, 0);
     for (peer, reply) in &answers {
-        let Reply::Recalled(recalled) = reply else { continue };
-        if recalled.elsewhere {
-            return Err(second_process(replica.cluster.id, *peer));
-        }
-        match remembers_more(replica, recalled) {
-            Some(what) => lost = lost.or_else(|| Some(format!("{peer} remembers {what}"))),
-            None if recalled.vouches => {
-                agrees(replica, *peer);
-                (agree, vouch) = (agree + 1, vouch + 1);
-            }
-            None => agree += 1, // what it knows it has from its disk; asked again when it serves
+        if let Reply::Recalled(recalled) = reply {
+            lost = lost.or(take_reply(replica, *peer, recalled)?);
         }
     }
     if let Some(why) = &lost
@@ -156,16 +150,11 @@ pub(crate) async fn rise(replica: &LocalReplica, past: Past) -> Result<Actor, St
              a backup. If what it held may be lost, empty it and start the node once with --first-start"
         )));
     }
-    let members = 1 + members(&replica.cluster).len();
-    let all_agree = 1 + agree >= members;
-    if all_agree && lost.is_none() {
-        // nobody is left who could know more, so none of them need be asked again
-        answers.iter().for_each(|(peer, _)| replica.cluster.peer_commits.has_said(*peer));
-    }
-    let is_proven = all_agree || 1 + vouch > members / 2 || mutation::is_on(Mutation::TrustCopy);
-    if is_proven {
-        replica.lifecycle.note_proof();
-    }
+    // Any two such sets of peers intersect, so one of them knows of a start that used the incarnation.
+    let (acknowledged, all) = replica.cluster.start_acknowledgements();
+    let is_latest = all == 0 || 2 * acknowledged > all || mutation::is_on(Mutation::TrustCopy);
+    // A directory that has never served has given out no dots under its first incarnation.
+    let is_proven = is_latest || (is_new && replica.cluster.is_start_known_to_majority());
     let incarnation = match &lost {
         None if is_proven => replica.lifecycle.incarnation(),
         Some(_) if mutation::is_on(Mutation::ReuseActor) => replica.lifecycle.incarnation(),
@@ -176,10 +165,9 @@ pub(crate) async fn rise(replica: &LocalReplica, past: Past) -> Result<Actor, St
         let mut writes = Leases::end_of_others(actor, &replica.disk)?;
         writes.push(meta::write(Bytes::from_static(rows::INCARNATION), &incarnation.to_be_bytes()));
         if let Some(why) = &lost {
-            number_above_all(replica, &answers);
             writes.extend(doubt_all(replica, why));
             if !replica.lifecycle.knew_of_loss() {
-                writes.push(no_vote(replica));
+                writes.push(no_vote());
             }
         }
         replica.disk.write(writes, Ack::Durable).done().await?;
@@ -192,50 +180,41 @@ pub(crate) async fn rise(replica: &LocalReplica, past: Past) -> Result<Actor, St
             }
         }
     }
-    if lost.is_some() {
-        for (peer, _) in answers {
-            replica.cluster.peer_commits.has_said(peer); // of a time that is lost, and that is settled
-        }
-    }
     Ok(actor)
 }
 
-/// What this node asks the others after a start.
-fn recall_of(replica: &LocalReplica) -> Request {
-    let (found, began) = (replica.disk.found(), &replica.lifecycle.began);
-    Request::Recall(Recall {
-        node: replica.cluster.id.0,
-        start_id: began.id,
-        found,
-        commit: began.commit,
-    })
+fn announcement(replica: &LocalReplica) -> Request {
+    Request::Recall(Recall { node: replica.cluster.id.0, start: replica.lifecycle.start() })
 }
 
-/// What a peer remembers that this node did not find on its disk. The peer may know this very start already.
-fn remembers_more(replica: &LocalReplica, recalled: &Recalled) -> Option<String> {
-    if mutation::is_on(Mutation::IgnoreMemory) || mutation::is_on(Mutation::TrustCopy) {
-        return None;
+/// Applies a peer's reply to the announcement. Returns a description of the loss if the peer knows
+/// of a start that the data directory has not seen.
+///
+/// # Errors
+/// Another process serves under this node's name.
+fn take_reply(
+    replica: &LocalReplica,
+    peer: NodeId,
+    reply: &Recalled,
+) -> Result<Option<String>, StoreError> {
+    let (cluster, began, known) = (&replica.cluster, &replica.lifecycle.began, reply.start);
+    if reply.elsewhere {
+        return Err(second_process(cluster.id, peer));
     }
-    let (found, remembered) = (replica.disk.found(), recalled.commit);
-    if remembered == replica.lifecycle.began.commit || !knows_more(remembered, found) {
-        return None;
+    if !mutation::is_on(Mutation::SkipPromiseTransfer) {
+        replica.steps.raise_floor(&replica.disk, reply.round);
     }
-    Some(match remembered.sequence == found.sequence {
-        true => format!("another commit {} of it", found.sequence),
-        false => format!(
-            "its commit {}, and its store ends with number {}",
-            remembered.sequence, found.sequence
-        ),
-    })
-}
-
-/// Commits of this node go on above all that anybody remembers, so that the newest is always the highest.
-fn number_above_all(replica: &LocalReplica, answers: &[(NodeId, Reply)]) {
-    for (_, reply) in answers {
-        if let Reply::Recalled(recalled) = reply {
-            replica.disk.number_above(recalled.commit.sequence);
-        }
+    if cluster.failure_detector.is_down(peer) {
+        cluster.failure_detector.failed(peer, STARTING); // reachable; the next ping says more
     }
+    cluster.starts.acknowledge(peer);
+    let is_lost = known.number >= began.previous.number.max(1)
+        && ![began.id, began.previous.id].contains(&known.id)
+        && ![Mutation::IgnoreMemory, Mutation::TrustCopy].into_iter().any(mutation::is_on);
+    if known.id != began.id {
+        replica.lifecycle.number_start_above(known.number);
+    }
+    Ok(is_lost.then(|| format!("{peer} remembers a start that this data directory has not seen")))
 }
 
 /// Something is lost: all that the node owns is in doubt from now on. The writes belong into the commit before which nothing
@@ -243,7 +222,6 @@ fn number_above_all(replica: &LocalReplica, answers: &[(NodeId, Reply)]) {
 fn doubt_all(replica: &LocalReplica, why: &str) -> Vec<Write> {
     crate::replica::quarantine::sole_copies_lost(replica);
     let outdated = replica.lifecycle.note_loss();
-    replica.lifecycle.note_proof(); // doubt says from here on what its answers count for
     let seen_to = Write { space: Space::Meta, row: Bytes::from_static(rows::LOST), value: None };
     let mut writes = vec![seen_to];
     writes.extend(outdated);
@@ -273,8 +251,7 @@ pub(crate) fn doubt_new(replica: &LocalReplica, next: &View) -> Vec<Write> {
 }
 
 /// The node may have voted on the membership log in a time that is lost. It needs another number to vote again.
-fn no_vote(replica: &LocalReplica) -> Write {
-    replica.lifecycle.vote_as(None);
+fn no_vote() -> Write {
     Write { space: Space::Meta, row: Bytes::from_static(rows::VOTER), value: None }
 }
 
@@ -299,8 +276,8 @@ async fn learn_buckets(replica: &LocalReplica, others: &[NodeId]) {
     }
 }
 
-/// Answers a node that has started, or has just been met, and asks what is remembered of it. If it answered a moment ago, it
-/// is asked itself: a copy of its directory may have been started while it serves.
+/// Answers a peer's announcement of its start. A peer that was up a moment ago is pinged first,
+/// because a copy of its directory may have been started while it serves.
 ///
 /// `ping` builds a heartbeat for the peer, which shows whether another process uses its ID.
 pub(crate) fn answer(
@@ -308,9 +285,11 @@ pub(crate) fn answer(
     asked: Recall,
     ping: impl FnOnce() -> Request + Send + 'static,
 ) -> Answer {
-    let (peer, start_id) = (NodeId(asked.node), asked.start_id);
+    let (peer, start_id) = (NodeId(asked.node), asked.start.id);
     let recall = move |replica: &LocalReplica| {
-        replica.cluster.peer_commits.recall(&asked, replica.lifecycle.is_whole())
+        replica.cluster.restart_fence.advance(); // before the promises are read
+        let start = replica.cluster.starts.record(peer, asked.start);
+        Recalled { elsewhere: false, start, round: replica.steps.highest_round() }
     };
     if !replica.cluster.failure_detector.is_up(peer) {
         return Answer::Now(Reply::Recalled(recall(&replica)));
@@ -327,7 +306,7 @@ pub(crate) fn answer(
             Ok(Ok(_) | Err(_)) | Err(_) => false,
         };
         Reply::Recalled(match elsewhere {
-            true => Recalled { vouches: false, elsewhere, commit: Commit::default() },
+            true => Recalled { elsewhere, start: Start::default(), round: 0 },
             false => recall(&replica),
         })
     }))
@@ -384,55 +363,20 @@ async fn ask(cluster: &Cluster, peer: NodeId, request: Request) -> Option<(NodeI
     tokio::time::timeout(ANSWER_LIMIT, asking).await.ok().flatten()
 }
 
-/// Asks a peer that was out of reach when this node began to serve, as soon as it is met. If it remembers more than was on
-/// the disk then, something is lost, and events of the old incarnation may be known that this node has not made.
-pub(crate) async fn ask_late(replica: &LocalReplica, peer: NodeId) {
-    if replica.lifecycle.actor().is_none() || !replica.cluster.peer_commits.must_ask(peer) {
+/// Announces the start to a peer that was unreachable when this node began to serve.
+pub(crate) async fn announce_to(replica: &LocalReplica, peer: NodeId) {
+    if replica.lifecycle.actor().is_none() || replica.cluster.starts.is_acknowledged_by(peer) {
         return;
     }
-    let Some((_, reply)) = ask(&replica.cluster, peer, recall_of(replica)).await else { return };
-    let Reply::Recalled(recalled) = &reply else { return };
-    if recalled.elsewhere {
-        return replica.disk.give_up(second_process(replica.cluster.id, peer));
+    let reply = ask(&replica.cluster, peer, announcement(replica)).await;
+    let Some((_, Reply::Recalled(reply))) = reply else { return };
+    let outcome = take_reply(replica, peer, &reply).and_then(|lost| match lost {
+        Some(why) if !replica.lifecycle.has_lost() => begin_anew(replica, &why).map(drop),
+        Some(_) | None => Ok(()),
+    });
+    if let Err(error) = outcome {
+        replica.disk.give_up(error);
     }
-    match remembers_more(replica, recalled) {
-        None if recalled.vouches => agrees(replica, peer),
-        None => {}
-        Some(what) => {
-            if !replica.lifecycle.has_lost() {
-                let why = format!("{peer} remembers {what}");
-                let begun = match begin_anew(replica, &why) {
-                    Ok(on_disk) => on_disk.done().await,
-                    Err(error) => Err(error),
-                };
-                if begun.is_err() {
-                    return; // the storage has failed, the node stops
-                }
-            }
-            number_above_all(replica, &[(peer, reply)]);
-            replica.cluster.peer_commits.has_said(peer);
-        }
-    }
-}
-
-/// Notes who has said that it remembers no more than this node has, and whether that is proof by now.
-fn agrees(replica: &LocalReplica, peer: NodeId) {
-    replica.cluster.peer_commits.has_said(peer);
-    let unasked = replica.cluster.peer_commits.unasked();
-    let members = members(&replica.cluster);
-    let silent = unasked.iter().filter(|other| members.contains(other)).count();
-    if 2 * silent < 1 + members.len() {
-        replica.lifecycle.note_proof();
-    }
-}
-
-/// The other members whose disks may come back.
-fn members(cluster: &Cluster) -> Vec<NodeId> {
-    let view = cluster.view();
-    let may_return = |other: &NodeId| {
-        view.member(*other).is_some_and(|member| member.state != MemberState::Dead)
-    };
-    cluster.others().into_iter().filter(may_return).collect()
 }
 
 /// Takes a new incarnation while the node serves, at once, and puts all that it owns in doubt. Whatever is queued after this
@@ -445,7 +389,7 @@ pub(crate) fn begin_anew(replica: &LocalReplica, why: &str) -> Result<Ticket, St
         Actor { node: replica.cluster.id.0, incarnation: replica.lifecycle.next_incarnation() };
     replica.lifecycle.go_on_as(actor)?;
     let mut writes = doubt_all(replica, why);
-    writes.push(no_vote(replica));
+    writes.push(no_vote());
     writes
         .push(meta::write(Bytes::from_static(rows::INCARNATION), &actor.incarnation.to_be_bytes()));
     tracing::warn!(incarnation = actor.incarnation, why, "{LOST_WORDS}");

@@ -1,10 +1,10 @@
 //! Heartbeats: periodic pings to each peer. They feed the failure detector and carry summaries of
-//! several subsystems: the last commit, the Merkle roots, the bucket digest and the wall clock.
+//! several subsystems: the current start, the Merkle roots, the bucket digest and the wall clock.
 
 use std::{sync::Arc, time::Duration};
 
 use atoll_ring::NodeId;
-use atoll_wire::{Lane, Ping, Reply, Request};
+use atoll_wire::{Lane, Ping, Reply, Request, Start};
 use tokio::time::Instant;
 
 use super::Node;
@@ -27,8 +27,11 @@ const PING_LIMIT: Duration = Duration::from_secs(2);
 pub(super) fn ping(node: &Node, peer: NodeId) -> Request {
     Request::Ping(Ping {
         node: node.cluster.id.0,
-        start_id: node.replica.lifecycle.start_id(),
-        commit: node.cluster.peer_commits.to_tell(peer),
+        // an earlier ping could replace the start that the peer must report
+        start: match node.cluster.starts.is_acknowledged_by(peer) {
+            true => node.replica.lifecycle.start(),
+            false => Start::default(),
+        },
         roots: node.repair.roots(peer),
         buckets: node.replica.buckets.digest(),
     })
@@ -52,15 +55,17 @@ pub(super) async fn watch(node: Arc<Node>, peer: NodeId) {
                 node.cluster.failure_detector.heard(peer, Some(round_trip));
                 if let Reply::Pong(pong) = reply {
                     node.cluster.hybrid_clock.compare(peer, pong.wall_ms, round_trip, &*node.clock);
-                    node.cluster.peer_commits.heard_serving(peer, pong.commit);
+                    node.cluster.restart_fence.observe(peer, pong.fence);
+                    node.replica.steps.hear_floor(pong.round_floor);
                     node.repair.heard(peer, pong.roots, epoch);
                     buckets::gossip::heard(&node.replica, peer, pong.buckets);
                 }
-                startup::ask_late(&node.replica, peer).await;
+                startup::announce_to(&node.replica, peer).await;
             }
             Ok(Err(error)) => node.cluster.failure_detector.failed(peer, &error.to_string()),
             Err(_) => node.cluster.failure_detector.failed(peer, "no answer to a ping"),
         }
+        node.repair.advance_recovery(peer);
         let pause = if node.cluster.failure_detector.is_up(peer) {
             PING_EVERY
         } else {

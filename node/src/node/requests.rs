@@ -218,10 +218,10 @@ impl Node {
             Request::Fetch(asked) => {
                 let key = asked.key.clone();
                 self.about_key(envelope, me, &key, due, move |node, envelope, due| {
-                    replica::fetch(&node.replica, caller.node, &envelope, &asked, due)
+                    replica::fetch(&node.replica, &envelope, &asked, due)
                 })
             }
-            Request::Batch(asked) => replica::batch::answer(&self.replica, caller.node, &asked),
+            Request::Batch(asked) => replica::batch::answer(&self.replica, &asked),
             Request::Scan(asked) if !asked.through.is_empty() => {
                 Answer::Now(crate::repair::ranges::answer(&self.replica, &asked))
             }
@@ -252,6 +252,7 @@ impl Node {
             Request::Ping(ping) => Answer::Now(self.pong(&caller, &envelope, ping)),
             Request::Recall(asked) if self.is_about(&caller, asked.node) => {
                 let (replica, peer) = (self.replica.clone(), NodeId(asked.node));
+                self.repair.note_restart(peer);
                 startup::answer(replica, asked, move || heartbeat::ping(&self, peer))
             }
             Request::Recall(_) => {
@@ -325,6 +326,7 @@ impl Node {
                 self.replica.doubt.accept(partition);
                 self.replica.quarantine.accept(partition);
             });
+            self.replica.lifecycle.recovery.accept_loss(partition.map(Partition));
             let _ = send.send(Reply::RepairRun(self.repair.run(partition.map(Partition))));
         });
         Answer::Later(Box::pin(reply.map(|reply| reply.unwrap_or_else(|_| failed(too_late())))))
@@ -524,7 +526,7 @@ impl Node {
     fn pong(self: &Arc<Self>, caller: &Caller, envelope: &Envelope, ping: Ping) -> Reply {
         let sender = NodeId(ping.node);
         if caller.node == Some(sender) {
-            self.cluster.peer_commits.heard(sender, ping.commit);
+            self.cluster.starts.record(sender, ping.start);
             buckets::gossip::heard(&self.replica, sender, ping.buckets);
         }
         if self.replica.lifecycle.actor().is_none() {
@@ -538,7 +540,8 @@ impl Node {
         Reply::Pong(Pong {
             node: self.cluster.id.0,
             start_id: self.replica.lifecycle.start_id(),
-            commit: self.cluster.peer_commits.to_tell(sender),
+            fence: self.cluster.restart_fence.token(),
+            round_floor: self.replica.steps.floor(),
             roots,
             wall_ms: self.clock.wall_ms(),
             buckets: self.replica.buckets.digest(),

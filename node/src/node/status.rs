@@ -26,7 +26,7 @@ impl Node {
             read_only: self.replica.disk_space.read_only(),
             certificate_expires_ms: self.certificate.expires_ms(),
             certificate_problem: self.certificate.problem(),
-            durable_sequence: self.replica.disk.commit().sequence,
+            durable_sequence: self.replica.disk.commit(),
             rising: self.replica.lifecycle.rising(),
             doubt: self.replica.doubt.why(),
             partitions_in_doubt: u32::try_from(
@@ -53,20 +53,13 @@ impl Node {
             unmet: self.request_stats.unmet(),
             reads_behind: self.request_stats.reads_behind(),
             peers: self.cluster.failure_detector.status(|peer| self.replica.hints.count(peer)),
-            unheard: self.unheard(),
+            unheard: self.unsynchronized_peers().iter().map(|peer| peer.0).collect(),
+            waits_for: self.replica.lifecycle.recovery.waits_for().iter().map(|it| it.0).collect(),
             collected: collection.collected,
             expired: collection.expired,
             collection_lag_ms: collection.lag_ms,
             collection_obstacle: collection.obstacle,
         }
-    }
-
-    fn unheard(&self) -> Vec<u32> {
-        let unasked = self.cluster.peer_commits.unasked().into_iter();
-        unasked
-            .filter(|peer| self.cluster.failure_detector.is_up(*peer))
-            .map(|peer| peer.0)
-            .collect()
     }
 }
 

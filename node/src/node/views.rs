@@ -136,7 +136,7 @@ impl Node {
         let others: Vec<NodeId> =
             members.iter().map(|(id, _)| *id).filter(|id| *id != self.cluster.id).collect();
         self.cluster.failure_detector.follow(&others);
-        self.cluster.peer_commits.follow(&next);
+        self.replica.lifecycle.recovery.follow(&before, &next);
         self.cluster.hybrid_clock.follow(&others);
         self.replica.watches.look_at_all();
         self.replica.floors.follow(&next, self.cluster.id);
@@ -148,6 +148,7 @@ impl Node {
             }
         }
         self.cluster.confirm_view();
+        self.cluster.others().into_iter().for_each(|other| self.repair.advance_recovery(other));
         self.cluster.catch_up.changed.notify_waiters();
         Ok(())
     }

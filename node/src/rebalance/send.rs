@@ -113,6 +113,11 @@ fn may_send(replica: &LocalReplica, peer: NodeId, asked: &Copy) -> Result<(), Fa
         let failure = Failure::refused(ErrorCode::Corrupt, detail);
         return Err(Failure { retry_after_ms: 1000, ..failure });
     }
+    let (view, recovery) = (replica.cluster.view(), &replica.lifecycle.recovery);
+    if recovery.doubt(partition, view.owners(partition)) != atoll_wire::Doubt::No {
+        let failure = Failure::refused(ErrorCode::Corrupt, recovery.explain());
+        return Err(Failure { retry_after_ms: 100, ..failure });
+    }
     Ok(())
 }
 

@@ -21,7 +21,7 @@ use atoll_antientropy::{
     Kind,
     merkle::{Differing, Entries as Fingerprints, Place, Places, Tree, Unmatched as Keys, Width},
 };
-use atoll_ring::{NodeId, Owners, Partition, Token, seats};
+use atoll_ring::{Epoch, NodeId, Owners, Partition, Token, seats};
 use atoll_wire::{
     BucketId, Compare, CompareRoots, Entries, Lane, Reply, Request,
     limits::{COMPARE_TAIL_BYTES_MAX, KEY_BYTES_MAX},
@@ -86,8 +86,14 @@ pub(crate) async fn compare_with<F: Future<Output = BTreeSet<Partition>>>(
         repair.began(peer);
         // doubt ends only where this node has the peer's floors
         let doubted = repair.replica.doubt.to_compare_with(peer);
-        let caught_up = catch_up(doubted).await;
-        let how = match Exchange::of(&repair, peer, caught_up).run().await {
+        let (recovering, epoch) = (repair.to_recover_from(peer), repair.cluster.view().epoch());
+        let caught_up = catch_up(&doubted | &recovering).await;
+        let mut exchange = Exchange::of(&repair, peer, &caught_up & &doubted);
+        if !recovering.is_empty() {
+            let (recovering, width) = (&caught_up & &recovering, Width::Full);
+            exchange = Exchange { recovering, epoch, width, ..exchange };
+        }
+        let how = match exchange.run().await {
             Ok(how) => how,
             Err(Broken(why)) => {
                 tracing::debug!(%peer, why, "a comparison broke off");
@@ -122,6 +128,10 @@ pub(super) struct Exchange<'a> {
     pub(super) peer: NodeId,
     /// Partitions of which we may have forgotten something, and which were not yet compared with this peer.
     pub(super) doubted: BTreeSet<Partition>,
+    /// Partitions that are being synchronized with this peer for recovery after the start.
+    pub(super) recovering: BTreeSet<Partition>,
+    /// The epoch of the view under which `recovering` was determined.
+    epoch: Epoch,
     /// Whether it is made for tombstone collection ([`compare_fully`]).
     pub(super) for_floors: bool,
     width: Width,
@@ -129,8 +139,8 @@ pub(super) struct Exchange<'a> {
     equal: BTreeSet<TreeName>,
     /// Since when we have worked without a rest.
     working_since: Instant,
-    /// Whether we had a vote when it began: then the ring knows that what we promised before is void.
-    has_vote: bool,
+    /// Whether this node had taken over the peer's promises when the comparison began.
+    has_promises: bool,
 }
 
 /// What was found in one tree.
@@ -147,8 +157,20 @@ impl<'a> Exchange<'a> {
         // where a key that is overlooked would be taken for known, nothing is left to luck
         let width = if doubted.is_empty() { Width::Short } else { Width::Full };
         let (equal, working_since) = (BTreeSet::new(), repair.clock.now());
-        let has_vote = repair.replica.lifecycle.has_vote();
-        Exchange { repair, peer, doubted, for_floors: false, width, equal, working_since, has_vote }
+        let has_promises = repair.cluster.starts.is_acknowledged_by(peer);
+        let (recovering, epoch) = (BTreeSet::new(), repair.cluster.view().epoch());
+        Exchange {
+            repair,
+            peer,
+            doubted,
+            recovering,
+            epoch,
+            for_floors: false,
+            width,
+            equal,
+            working_since,
+            has_promises,
+        }
     }
 
     async fn run(mut self) -> Result<Round, Broken> {
@@ -160,6 +182,7 @@ impl<'a> Exchange<'a> {
         // what a move copies anyway is not fetched key by key as well
         differing.retain(|TreeName { partition, .. }, _| {
             self.doubted.contains(partition)
+                || self.recovering.contains(partition)
                 || !is_copied(&self.repair.cluster, self.peer, *partition)
         });
         let found = self.differing_keys(differing).await?;
@@ -170,7 +193,9 @@ impl<'a> Exchange<'a> {
         if found.is_empty() {
             return Ok(Round::Done);
         }
-        tokio::time::sleep(IN_FLIGHT_FOR).await;
+        if self.recovering.is_empty() {
+            tokio::time::sleep(IN_FLIGHT_FOR).await;
+        }
         self.working_since = self.repair.clock.now();
         let whole = found.values().all(|found| found.complete);
         let complete = self.mend_all(found).await?;
@@ -225,7 +250,11 @@ impl<'a> Exchange<'a> {
         for ended in join_all(ends).await {
             ended.map_err(|error| Broken(error.to_string()))?;
         }
-        if self.has_vote {
+        let recovered = partitions.iter().filter(|it| self.recovering.contains(it) && is_equal(it));
+        let recovery = &self.repair.replica.lifecycle.recovery;
+        recovery.synchronized(self.peer, recovered.copied(), self.epoch);
+        recovery.skip_unreachable();
+        if self.has_promises {
             let equal = partitions.iter().copied().filter(|partition| is_equal(partition));
             let knows = |at: &Partition| self.repair.knows_strong(self.peer, *at);
             self.repair.replica.doubt.heard(equal.filter(knows).collect::<Vec<_>>(), self.peer);
@@ -483,10 +512,12 @@ impl<'a> Exchange<'a> {
     }
 
     /// Lets others run; while clients are served, for several times as long as we have worked. A comparison for floors does not rest:
-    /// the busier the node, the more tombstones would pile up behind it.
+    /// the busier the node, the more tombstones would pile up behind it. Nor does recovery after a
+    /// start, for which quorums wait.
     pub(super) async fn rest(&mut self) {
         let now = self.repair.clock.now();
-        if self.repair.activity.is_busy(now) && !self.for_floors {
+        let is_urgent = !self.recovering.is_empty() && self.doubted.is_empty();
+        if self.repair.activity.is_busy(now) && !self.for_floors && !is_urgent {
             let worked = now.saturating_duration_since(self.working_since);
             tokio::time::sleep((worked * REST_PER_WORK).min(REST_MAX)).await;
         }

@@ -16,7 +16,12 @@ use futures_util::stream::{self, StreamExt as _};
 
 use super::exchange::{Broken, Exchange, Found};
 use crate::{
-    replica::{self, floors::KeyFloor, trees::TreeName},
+    replica::{
+        self,
+        floors::KeyFloor,
+        strong::{Kept, owner},
+        trees::TreeName,
+    },
     storage::{rows, summary::Summary},
     strong::home,
 };
@@ -104,7 +109,9 @@ impl Exchange<'_> {
                     Outcome::WasInFlight | Outcome::Mended => {}
                     // doubt and floors are about what we hold, whether or not the peer took ours
                     Outcome::MendedHere
-                        if self.for_floors || self.doubted.contains(&tree.partition) => {}
+                        if self.for_floors
+                            || self.doubted.contains(&tree.partition)
+                            || self.recovering.contains(&tree.partition) => {}
                     Outcome::MendedHere | Outcome::Later => drop(incomplete.insert(*tree)),
                 }
             }
@@ -155,7 +162,11 @@ impl Exchange<'_> {
             *state != joined.state && !(state.is_unknown() && floor.stands_for(&joined.state))
         };
         let (we_lack, they_lack) = (lacks(&ours, &floor), lacks(&theirs.state, &theirs.floor));
-        if we_lack && replica::join(&self.repair.replica, &row, theirs, Ack::Durable).is_err() {
+        let store = || match kind == Kind::Strong && self.recovering.contains(&partition) {
+            true => owner::recover(&self.repair.replica, &row, Kept(theirs.state)),
+            false => replica::join(&self.repair.replica, &row, theirs, Ack::Durable).map(drop),
+        };
+        if we_lack && store().is_err() {
             self.settle(kind, bucket, &key, Ballot::NONE);
             return Ok((Outcome::Later, fetched));
         }
@@ -195,7 +206,9 @@ impl Exchange<'_> {
     /// partition, the key stays in doubt when the partition no longer is: what was damaged may be what we have lost.
     fn doubt_if_doubted(&self, partition: Partition, row: &Bytes) -> Outcome {
         if !self.doubted.contains(&partition) {
-            return Outcome::Later;
+            // After a plain restart, a rollback here would be a second fault for this key.
+            let is_recovering = self.recovering.contains(&partition);
+            return if is_recovering { Outcome::WasInFlight } else { Outcome::Later };
         }
         match self.repair.replica.quarantine.try_add(row) {
             true => Outcome::WasInFlight, // on stable storage with all the others

@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use atoll_ring::NodeId;
 use atoll_transport::Answer;
 use atoll_wire::{
     Batch, Batched, ErrorCode, Failure, Kind, Reply, Request,
@@ -17,7 +16,7 @@ use super::{LocalReplica, TakenIn, fetch, take_in};
 use crate::request::{Due, failed};
 
 /// Answers all of them together.
-pub(crate) fn answer(replica: &Arc<LocalReplica>, peer: Option<NodeId>, batch: &Batch) -> Answer {
+pub(crate) fn answer(replica: &Arc<LocalReplica>, batch: &Batch) -> Answer {
     let Some(frames) = batch.read() else {
         let detail = "these bytes are no requests, or too many";
         return Answer::Now(failed(Failure::refused(ErrorCode::Malformed, detail)));
@@ -32,7 +31,7 @@ pub(crate) fn answer(replica: &Arc<LocalReplica>, peer: Option<NodeId>, batch: &
             Request::Fetch(asked)
                 if replica.knows_enough(&envelope, replica.cluster.id, &asked.key) =>
             {
-                if let Answer::Now(reply) = fetch(replica, peer, &envelope, &asked, due) {
+                if let Answer::Now(reply) = fetch(replica, &envelope, &asked, due) {
                     replies.add(Kind::Fetch, frame.id, &reply);
                 }
             }

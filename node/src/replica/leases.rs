@@ -30,15 +30,21 @@ const COUNTED_FROM_S: u64 = 1_735_689_600;
 /// So many low bits of a first counter are random: a million counters for each second, in each partition.
 const DRAWN_BITS: u32 = 20;
 
-/// No counter below this is given out by a process that starts at this time, with these random bits.
-pub(crate) fn first_counter(wall_ms: u64, drawn: u64) -> u64 {
+/// Counters skipped after an unclean stop, even if the clock has not advanced. The directory may be
+/// a snapshot of a running node, which went on to lease further blocks.
+const UNCLEAN_SKIP: u64 = 4 * BLOCK;
+
+/// Returns the bound above which a process that starts at this time, with these random bits, takes
+/// its counters. `unclean` is the bound of the previous process, unless that stopped cleanly.
+pub(crate) fn first_counter(wall_ms: u64, drawn: u64, unclean: Option<u64>) -> u64 {
     let no_jump =
         [Mutation::ReuseDot, Mutation::ReuseActor, Mutation::TrustCopy, Mutation::SameCounters];
     if no_jump.into_iter().any(mutation::is_on) {
         return 0;
     }
     let seconds = (wall_ms / 1000).saturating_sub(COUNTED_FROM_S);
-    (seconds << DRAWN_BITS) | (drawn & ((1 << DRAWN_BITS) - 1))
+    let by_clock = (seconds << DRAWN_BITS) | (drawn & ((1 << DRAWN_BITS) - 1));
+    by_clock.max(unclean.map_or(0, |previous| previous + UNCLEAN_SKIP))
 }
 
 /// The leases of one actor.
@@ -119,9 +125,11 @@ mod tests {
     #[test]
     fn later_starts_begin_higher() {
         let wall_ms = 1_766_000_000_000;
-        let (before, after) = (first_counter(wall_ms, u64::MAX), first_counter(wall_ms + 1000, 0));
-        assert!(after > before && after - first_counter(wall_ms, 0) == 1 << DRAWN_BITS);
-        assert_eq!(first_counter(0, 7), 7, "a clock that was never set");
-        assert!(first_counter(wall_ms, 0) < 1 << 46, "seven bytes in a context");
+        let (before, after) =
+            (first_counter(wall_ms, u64::MAX, None), first_counter(wall_ms + 1000, 0, None));
+        assert!(after > before && after - first_counter(wall_ms, 0, None) == 1 << DRAWN_BITS);
+        assert_eq!(first_counter(0, 7, None), 7, "a clock that was never set");
+        assert_eq!(first_counter(0, 7, Some(9)), 9 + UNCLEAN_SKIP);
+        assert!(first_counter(wall_ms, 0, None) < 1 << 46, "seven bytes in a context");
     }
 }

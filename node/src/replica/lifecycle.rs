@@ -8,15 +8,17 @@ use std::sync::{
 };
 
 use atoll_antientropy::{Actor, Standing};
-use atoll_ring::{NodeId, Partition};
-use atoll_wire::Commit;
+use atoll_ring::Partition;
+use atoll_wire::Start;
+use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
 use crate::{
     cluster::Cluster,
+    config::UnverifiedStart,
     mutation::{self, Mutation},
-    replica::leases::{Leases, first_counter},
-    storage::{StoreError, Write, commit::Disk},
+    replica::{leases::Leases, recovery::Recovery},
+    storage::{StoreError, Write, commit::Disk, meta, rows},
     threads::Scope,
 };
 
@@ -25,7 +27,7 @@ use crate::{
 pub enum Past {
     /// It has never run: somebody says so. Believed unless a peer remembers otherwise.
     None,
-    /// Nothing seems to be missing. Believed unless a peer remembers more.
+    /// Nothing seems to be missing. Believed unless a peer knows of a later start.
     Whole,
     /// Something is missing, and what.
     Lost(String),
@@ -37,8 +39,12 @@ pub(crate) struct Began {
     pub(crate) unclean_starts: u64,
     /// Drawn for this start.
     pub(crate) id: u64,
-    /// The first commit of this start. No other start makes the same one, not even from a copy of the same directory.
-    pub(crate) commit: Commit,
+    /// The last start that the data directory has seen.
+    pub(crate) previous: Start,
+    /// The stored voter number, if it is still valid.
+    pub(crate) voter: Option<u64>,
+    /// All dot counters of this process lie above this.
+    pub(crate) first_counter: u64,
     /// The directory was made from a backup, and this is its first start. What is missing somebody has accepted.
     pub(crate) is_restored: bool,
 }
@@ -49,7 +55,7 @@ pub(crate) struct Life {
     pub(crate) leases: Leases,
 }
 
-/// The identity under which this node creates events and votes, and whether its data is complete.
+/// The identity under which this node creates events, and whether its data is complete.
 pub(crate) struct Lifecycle {
     cluster: Arc<Cluster>,
     disk: Arc<Disk>,
@@ -62,24 +68,25 @@ pub(crate) struct Lifecycle {
     renewals: AtomicU32,
     /// It knows that it has lost something, and doubts what it holds.
     has_lost: AtomicBool,
-    /// Enough others have said what they remember of it.
-    is_proven: AtomicBool,
+    /// The number of this start.
+    start_number: AtomicU64,
+    pub(crate) recovery: Recovery,
     /// What it waits for until then.
     rising: Mutex<String>,
-    /// One above the number under which it votes; 0 = it has none.
-    vote: AtomicU64,
 }
 
 impl Lifecycle {
-    /// Creates the state of a node that does not serve yet. `vote` is its stored voter number.
+    /// Creates the state of a node that does not serve yet.
     pub(crate) fn new(
         cluster: Arc<Cluster>,
         disk: Arc<Disk>,
         began: Began,
         past: Past,
-        vote: Option<u64>,
+        unverified_start: UnverifiedStart,
     ) -> Self {
         Lifecycle {
+            start_number: AtomicU64::new(began.previous.number.saturating_add(1)),
+            recovery: Recovery::new(cluster.clone(), unverified_start),
             cluster,
             disk,
             began,
@@ -87,9 +94,7 @@ impl Lifecycle {
             life: RwLock::default(),
             renewals: AtomicU32::new(0),
             has_lost: AtomicBool::new(false),
-            is_proven: AtomicBool::new(false),
             rising: Mutex::new("starts".into()),
-            vote: AtomicU64::new(vote.map_or(0, |number| number + 1)),
         }
     }
 
@@ -122,8 +127,7 @@ impl Lifecycle {
     /// Makes events under this name from now on.
     pub(crate) fn go_on_as(&self, actor: Actor) -> Result<(), StoreError> {
         Scope::Node.assert_held();
-        let first = first_counter(self.cluster.clock.wall_ms(), self.began.id);
-        let leases = Leases::open(actor, first, self.disk.clone())?;
+        let leases = Leases::open(actor, self.began.first_counter, self.disk.clone())?;
         *self.life.write() = Some(Arc::new(Life { actor, leases }));
         Ok(())
     }
@@ -146,19 +150,18 @@ impl Lifecycle {
         Standing { actor: self.life().actor, unclean_starts, role_changes }
     }
 
-    /// Whether what it remembers of others cannot come from an older copy of its directory.
-    pub(crate) fn is_whole(&self) -> bool {
-        self.actor().is_some() && self.is_proven() && !self.has_lost()
+    /// Returns the identity of this start.
+    pub(crate) fn start(&self) -> Start {
+        Start { number: self.start_number.load(Ordering::Relaxed), id: self.began.id }
     }
 
-    /// Enough others have said that they remember no more of it than it has.
-    pub(crate) fn note_proof(&self) {
-        self.is_proven.store(true, Ordering::Relaxed);
-    }
-
-    /// Whether they have, since it started.
-    pub(crate) fn is_proven(&self) -> bool {
-        self.is_proven.load(Ordering::Relaxed)
+    /// Raises the number of this start above one that a peer knows from a lost history.
+    pub(crate) fn number_start_above(&self, known: u64) {
+        if self.start_number.fetch_max(known.saturating_add(1), Ordering::Relaxed) > known {
+            return;
+        }
+        let numbers = [self.start().number, self.began.id, self.began.first_counter];
+        self.disk.along(meta::write_numbers(Bytes::from_static(rows::START), &numbers));
     }
 
     /// It has found out that something is missing. What to write into the commit that says so.
@@ -203,38 +206,8 @@ impl Lifecycle {
     /// what has moved away.
     pub(crate) fn may_be_outdated(&self) -> bool {
         !self.cluster.view_confirmation.is_confirmed()
-            && (self.cluster.view_confirmation.is_forgetful() || !self.is_proven())
+            && (self.cluster.view_confirmation.is_forgetful()
+                || !self.recovery.may_skip_unreachable())
             && !mutation::is_on(Mutation::TrustView)
-    }
-
-    /// Whether somebody may know that this node has lost something, and has not been asked yet: too many others, the peer that wants an
-    /// answer, or for the node's own reads anybody who is there.
-    pub(crate) fn must_hear(&self, peer: Option<NodeId>) -> bool {
-        !self.is_proven()
-            || match peer {
-                Some(peer) => self.cluster.peer_commits.must_ask(peer),
-                None => self
-                    .cluster
-                    .peer_commits
-                    .unasked()
-                    .into_iter()
-                    .any(|other| self.cluster.failure_detector.is_up(other)),
-            }
-    }
-
-    /// Votes under this number from now on, or not at all.
-    pub(crate) fn vote_as(&self, number: Option<u64>) {
-        self.vote.store(number.map_or(0, |number| number + 1), Ordering::Relaxed);
-    }
-
-    /// Whether it votes under this number.
-    pub(crate) fn votes_as(&self, number: u32) -> bool {
-        self.vote.load(Ordering::Relaxed) == u64::from(number) + 1
-    }
-
-    /// Whether the node has a number, and the ring knows it under that.
-    pub(crate) fn has_vote(&self) -> bool {
-        let view = self.cluster.view();
-        view.member(self.cluster.id).is_some_and(|member| self.votes_as(member.incarnation))
     }
 }

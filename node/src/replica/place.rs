@@ -104,6 +104,12 @@ impl Place {
         &self.entry.definition
     }
 
+    /// Returns true if every write that a read with this quorum must see was acknowledged by a
+    /// majority of the bucket's owners.
+    pub(crate) fn meets_only_majorities(&self, quorum: &atoll_ring::Quorum) -> bool {
+        quorum.n() == self.bucket_n() && quorum.of_read().owners <= quorum.n().div_ceil(2)
+    }
+
     /// The first `n` owners.
     pub(crate) fn owners(&self, n: u8) -> Owners<'_> {
         self.view.owners(self.partition).first(n)

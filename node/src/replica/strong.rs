@@ -80,20 +80,19 @@ pub(crate) fn is_strong(replica: &LocalReplica, bucket: BucketId) -> bool {
     replica.buckets.any_strong() && replica.kind_of(bucket) == Some(Kind::Strong)
 }
 
-/// Whether this is the row of a strong key of which the node's word does not count: it has lost its memory, and no new number since, or has
-/// heard too few others.
+/// Whether this is the row of a strong key of which the node's word does not count: it has lost its memory, and has
+/// heard too few others since.
 pub(crate) fn has_no_word(replica: &LocalReplica, row: &Bytes) -> bool {
     if !is_strong(replica, of_row(row)) {
         return false;
     }
     let Some(partition) = rows::partition_of_data(row) else { return true };
     let copies = replica.buckets.copies(of_row(row));
-    !replica.lifecycle.has_vote()
-        || !replica.doubt.has_heard_enough(
-            replica.cluster.id,
-            partition,
-            replica.cluster.view().owners(partition).first(copies),
-        )
+    !replica.doubt.has_heard_enough(
+        replica.cluster.id,
+        partition,
+        replica.cluster.view().owners(partition).first(copies),
+    )
 }
 
 /// The partitions of which this node has forgotten what was agreed on about strong keys, and has heard too few others since. It confirms nothing of

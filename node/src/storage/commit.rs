@@ -10,7 +10,7 @@
 //! those who wait: to wake a task from another thread takes a system call, so there is one for each commit and not for each write. After the first
 //! error it never touches the store again: every waiting and later write fails, and the node stops.
 //!
-//! Commits are chained: each carries its number and a fingerprint of itself and all before it. A copy of the last one is
+//! Commits are numbered. A copy of the last number is
 //! kept outside the store ([`DurableMark`]), so a store that has lost its newest commits, or was exchanged for an older
 //! one, is noticed when it is opened ([`Disk::lost`]). The engine notices neither.
 
@@ -24,7 +24,7 @@ use std::{
 };
 
 use atoll_antientropy::Digest;
-use atoll_wire::{Ack, Commit};
+use atoll_wire::Ack;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -65,7 +65,6 @@ pub const QUEUED_BYTES_MAX: usize = 64 << 20;
 pub struct Disk {
     shared: Arc<Shared>,
     queue: Mutex<Option<mpsc::UnboundedSender<Queued>>>,
-    found: Commit,
     lost: Option<String>,
     outlines: CausalCache,
 }
@@ -83,9 +82,7 @@ struct Shared {
     last_given: AtomicU64,
     last_durable: AtomicU64,
     /// The last commit on stable storage.
-    fsynced: Mutex<Commit>,
-    /// The next commit has a number above this.
-    above: AtomicU64,
+    fsynced: Mutex<u64>,
     mark: Option<DurableMark>,
     /// Where those are woken who wait for the same commit, if the writer is a thread.
     wakes: OnceLock<mpsc::UnboundedSender<Vec<Waiter>>>,
@@ -209,8 +206,8 @@ impl Disk {
     ) -> Result<(Self, mpsc::UnboundedReceiver<Queued>), StoreError> {
         let store = GuardedStore::open(store)?;
         let found = match store.get(Space::Meta, rows::SEQUENCE)? {
-            Some(value) => meta::open_commit(rows::SEQUENCE, &value)?,
-            None => Commit::default(),
+            Some(value) => meta::open_number(rows::SEQUENCE, &value)?,
+            None => 0,
         };
         let behind = mark.as_ref().and_then(|mark| mark::behind(found, mark.read()));
         let lost = behind.or_else(|| store.lost());
@@ -224,7 +221,6 @@ impl Disk {
             last_given: AtomicU64::new(0),
             last_durable: AtomicU64::new(0),
             fsynced: Mutex::new(found),
-            above: AtomicU64::new(0),
             mark,
             wakes: OnceLock::new(),
             failure: OnceLock::new(),
@@ -233,7 +229,7 @@ impl Disk {
             applied_groups: AtomicU64::new(0),
         });
         let (queue, outlines) = (Mutex::new(Some(sender)), CausalCache::default());
-        Ok((Disk { shared, queue, found, lost, outlines }, receiver))
+        Ok((Disk { shared, queue, lost, outlines }, receiver))
     }
 
     /// The value of a row, queued writes included.
@@ -371,19 +367,9 @@ impl Disk {
         self.shared.queued_bytes.load(Ordering::Relaxed) > QUEUED_BYTES_MAX
     }
 
-    /// The last commit on stable storage.
-    pub fn commit(&self) -> Commit {
+    /// Returns the number of the last commit on stable storage.
+    pub fn commit(&self) -> u64 {
         *self.shared.fsynced.lock()
-    }
-
-    /// Commits from now on have numbers above this one: somebody remembers it of a time that this store does not.
-    pub fn number_above(&self, sequence: u64) {
-        self.shared.above.fetch_max(sequence, Ordering::Relaxed);
-    }
-
-    /// The last commit that was found when the store was opened.
-    pub fn found(&self) -> Commit {
-        self.found
     }
 
     /// What the mark beside the store says that it has lost, for people.
@@ -480,15 +466,13 @@ impl Shared {
     /// Applies a group as one batch under the next commit number.
     fn apply(&self, mut group: Vec<Queued>) -> Result<Applied, StoreError> {
         self.applied_groups.fetch_add(1, Ordering::SeqCst);
-        let mut before = *self.fsynced.lock();
-        before.sequence = before.sequence.max(self.above.load(Ordering::Relaxed));
         let riders = std::mem::take(&mut *self.riders.lock());
         let mut writes: Vec<Write> = riders.into_values().collect(); // first: what is queued may know better
         let ours = writes.len();
         writes.extend(group.iter_mut().flat_map(|queued| std::mem::take(&mut queued.writes)));
         let bytes: usize = writes[ours..].iter().map(Write::bytes).sum();
-        let commit = mark::next(before, &writes);
-        writes.push(meta::write_commit(Bytes::from_static(rows::SEQUENCE), commit));
+        let commit = *self.fsynced.lock() + 1;
+        writes.push(meta::write_number(Bytes::from_static(rows::SEQUENCE), commit));
         self.store.apply(&writes).inspect_err(|error| self.fail(error.clone()))?;
         let last = group.last().map_or(0, |queued| queued.number);
         {
@@ -562,7 +546,7 @@ fn wake(waiter: Waiter) {
 
 /// A group that is applied and not yet synced.
 struct Applied {
-    commit: Commit,
+    commit: u64,
     group: Vec<Queued>,
 }
 
@@ -648,7 +632,7 @@ mod tests {
         last_of_group.done().await.expect("memory");
         assert_eq!(read(&disk, "a").as_deref(), Some(&b"2"[..]));
         next.done().await.expect("memory");
-        assert_eq!(disk.commit().sequence, 2);
+        assert_eq!(disk.commit(), 2);
         assert_eq!(read(&disk, "a").as_deref(), Some(&b"2"[..]));
     }
 
@@ -662,7 +646,7 @@ mod tests {
         for ticket in tickets {
             ticket.done().await.expect("memory");
         }
-        assert!(disk.commit().sequence <= 2, "{:?} for 100 writes", disk.commit());
+        assert!(disk.commit() <= 2, "{:?} for 100 writes", disk.commit());
     }
 
     /// `settled` waits for what was queued before it, and for nothing if there is nothing.
@@ -672,7 +656,7 @@ mod tests {
         let (disk, _writer) =
             Disk::on_task(store.clone(), Duration::from_millis(2), None).expect("new");
         disk.settled().done().await.expect("nothing to do");
-        assert_eq!(disk.commit().sequence, 0);
+        assert_eq!(disk.commit(), 0);
         disk.write(row("a", "1"), Ack::Written).done().await.expect("memory");
         disk.settled().done().await.expect("memory");
         store.crash(0);

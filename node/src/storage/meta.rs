@@ -12,8 +12,7 @@
 //! these rows are verified as records are. [`super::guard`] keeps a second copy of each and repairs
 //! a damaged row before the node reads it.
 
-use atoll_wire::Commit;
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
 use super::{Space, StoreError, Write};
 
@@ -60,25 +59,23 @@ pub fn open_number(row: &[u8], sealed: &Bytes) -> Result<u64, StoreError> {
     Ok(u64::from_be_bytes(bytes))
 }
 
-/// The write of a row that holds a commit.
-pub fn write_commit(row: Bytes, commit: Commit) -> Write {
-    let mut bytes = [0; 16];
-    bytes[..8].copy_from_slice(&commit.sequence.to_be_bytes());
-    bytes[8..].copy_from_slice(&commit.chain.to_be_bytes());
-    write(row, &bytes)
+/// Builds the write of a row that holds several numbers.
+pub fn write_numbers(row: Bytes, numbers: &[u64]) -> Write {
+    write(row, &numbers.iter().flat_map(|number| number.to_be_bytes()).collect::<Vec<_>>())
 }
 
-/// The commit in a row.
+/// Decodes a row that holds `N` numbers.
 ///
 /// # Errors
-/// As [`open`].
-pub fn open_commit(row: &[u8], sealed: &Bytes) -> Result<Commit, StoreError> {
+/// As [`open`], or the row has another length.
+pub fn open_numbers<const N: usize>(row: &[u8], sealed: &Bytes) -> Result<[u64; N], StoreError> {
     let value = open(row, sealed)?;
-    let bytes: [u8; 16] = value.as_ref().try_into().map_err(|_| {
-        StoreError(format!("the row {} holds {} bytes, not 16", row.escape_ascii(), value.len()))
-    })?;
-    let bytes = u128::from_be_bytes(bytes);
-    Ok(Commit { sequence: (bytes >> 64) as u64, chain: bytes as u64 })
+    if value.len() != 8 * N {
+        let (row, found) = (row.escape_ascii(), value.len());
+        return Err(StoreError(format!("the row {row} holds {found} bytes, not {}", 8 * N)));
+    }
+    let mut rest = &value[..];
+    Ok(std::array::from_fn(|_| rest.get_u64()))
 }
 
 /// Computes the checksum over a row's name and value.

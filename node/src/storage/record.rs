@@ -1,10 +1,10 @@
 //! One key's row: its state, the coordinator's note, and a checksum over both and the row's name.
 //!
 //! ```text
-//!  0         1             17        18                    18, 42 or 50
+//!  0         1             17        18                    18, 42, 43 or 50
 //!  +---------+-------------+---------+---------------------+-------------------+
 //!  | format  | checksum    | note?   | note, if there is   | state             |
-//!  | 3       | 16 of xxh3  | 0, 1, 2 | 32 or 24 bytes      | canonical bytes   |
+//!  | 3       | 16 of xxh3  | 0 to 3  | 32, 24 or 25 bytes  | canonical bytes   |
 //!  +---------+-------------+---------+---------------------+-------------------+
 //! ```
 //!
@@ -34,17 +34,22 @@ pub enum Note {
     Dot(DotNote),
     /// Of a strong key: what it has promised, if that is above the ballot of the record.
     Promise(Ballot),
+    /// Of a strong key: the promise, beside a record that was copied during recovery.
+    Copied(Ballot),
 }
 
 impl Note {
     /// Bytes of a promise.
     const PROMISE_BYTES: usize = 24;
 
+    /// A promise and one byte of padding: notes are distinguished by their length.
+    const COPIED_BYTES: usize = Note::PROMISE_BYTES + 1;
+
     /// What it may claim with its next event.
     pub fn dot(&self) -> Option<&DotNote> {
         match self {
             Note::Dot(note) => Some(note),
-            Note::Promise(_) => None,
+            Note::Promise(_) | Note::Copied(_) => None,
         }
     }
 
@@ -54,6 +59,7 @@ impl Note {
             None => 0,
             Some(Note::Dot(_)) => 1,
             Some(Note::Promise(_)) => 2,
+            Some(Note::Copied(_)) => 3,
         }
     }
 
@@ -63,6 +69,7 @@ impl Note {
             0 => Some(0),
             1 => Some(DotNote::BYTES),
             2 => Some(Note::PROMISE_BYTES),
+            3 => Some(Note::COPIED_BYTES),
             _ => None,
         }
     }
@@ -70,11 +77,13 @@ impl Note {
     pub(super) fn encode_into(&self, out: &mut Vec<u8>) {
         match self {
             Note::Dot(note) => out.extend_from_slice(&note.encode()),
-            Note::Promise(Ballot { era, round, node, start }) => {
+            Note::Promise(ballot) | Note::Copied(ballot) => {
+                let Ballot { era, round, node, start } = ballot;
                 out.extend_from_slice(&era.0.to_be_bytes());
                 out.extend_from_slice(&round.to_be_bytes());
                 out.extend_from_slice(&node.0.to_be_bytes());
                 out.extend_from_slice(&start.to_be_bytes());
+                out.extend(matches!(self, Note::Copied(_)).then_some(0));
             }
         }
     }
@@ -83,11 +92,12 @@ impl Note {
     pub(super) fn decode(bytes: &[u8]) -> Result<Option<Note>, Damaged> {
         match bytes.len() {
             0 => Ok(None),
-            Note::PROMISE_BYTES => {
+            length @ (Note::PROMISE_BYTES | Note::COPIED_BYTES) => {
                 let long = |at| u64::from_be_bytes(*bytes[at..].first_chunk().expect("24 bytes"));
                 let short = |at| u32::from_be_bytes(*bytes[at..].first_chunk().expect("24 bytes"));
                 let (era, round, node) = (Epoch(long(0)), short(8), NodeId(short(12)));
-                Ok(Some(Note::Promise(Ballot { era, round, node, start: long(16) })))
+                let note = if length == Note::COPIED_BYTES { Note::Copied } else { Note::Promise };
+                Ok(Some(note(Ballot { era, round, node, start: long(16) })))
             }
             _ => DotNote::decode(bytes).map(|note| Some(Note::Dot(note))).map_err(|_| Damaged),
         }

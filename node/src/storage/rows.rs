@@ -222,11 +222,11 @@ pub const DOUBT: &[u8] = b"doubt/";
 pub const UNHEARD: &[u8] = b"unheard/";
 /// Why there is doubt, for people. Longer than the name of any partition's row.
 pub const DOUBT_WHY: &[u8] = b"doubt/why";
-/// The number of the last commit, and its chain.
+/// The number of the last commit.
 pub const SEQUENCE: &[u8] = b"sequence";
 /// The incarnation under which the node makes events; none = 0.
 pub const INCARNATION: &[u8] = b"incarnation";
-/// Drawn at each start: two starts from the same copy make different first commits.
+/// The number, the random ID and the first dot counter of the latest start.
 pub const START: &[u8] = b"start";
 /// Why the node must take a new incarnation before it serves; gone when it has.
 pub const LOST: &[u8] = b"lost";
@@ -240,6 +240,8 @@ pub const REVISION_FLOOR: &[u8] = b"revision-floor";
 pub const STEPS: &[u8] = b"steps";
 /// The round of which, and of all later ones, the node has promised no ballot of a strong key; none = 0.
 pub const ROUNDS: &[u8] = b"rounds";
+/// The round up to which this node refuses all ballots.
+pub const ROUND_FLOOR: &[u8] = b"round-floor";
 /// How far the scrub has come.
 pub const SCRUB: &[u8] = b"scrub";
 /// How often the node started without having been stopped.

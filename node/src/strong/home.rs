@@ -29,7 +29,7 @@ use tokio::{sync::oneshot, time::Instant};
 
 use super::{Reports, Strong, homes::Waiting};
 use crate::{
-    cluster::Cluster,
+    cluster::{Cluster, restart_fence::FenceMark},
     mutation::{self, Mutation},
     replica::{
         LocalReplica, fence,
@@ -108,8 +108,8 @@ pub(crate) fn settle(strong: &Arc<Strong>, bucket: BucketId, key: Bytes, promise
 /// Whether this node can be the home of a key.
 pub(super) fn fitness(replica: &LocalReplica, place: &Place) -> Result<(), Failure> {
     fence::owners_only(replica, place.partition, place.bucket)?;
-    if !owner::may_vote(replica, &place.row, None) {
-        return Err(owner::in_doubt(&replica.cluster));
+    if !owner::may_vote(replica, &place.row) {
+        return Err(owner::in_doubt(replica, &place.row));
     }
     replica.takes_change(true) // whoever wants to add something was refused before
 }
@@ -150,12 +150,15 @@ struct Round<'a> {
     round_trips: u8,
     /// A record with these requests has left, or is on the own disk.
     is_sent: bool,
+    /// Taken at the beginning of the current attempt.
+    fence: FenceMark,
 }
 
 impl<'a> Round<'a> {
     fn new(strong: &'a Arc<Strong>, name: &'a Name, batch: Vec<Waiting>) -> Self {
         let began = strong.clock.now();
-        Round { strong, name, batch, began, round_trips: 0, is_sent: false }
+        let fence = strong.cluster.restart_fence.mark();
+        Round { strong, name, batch, began, round_trips: 0, is_sent: false, fence }
     }
 
     async fn run(mut self) {
@@ -222,6 +225,7 @@ impl<'a> Round<'a> {
         &mut self,
     ) -> Result<(Vec<Option<Result<Came, Unanswerable>>>, Decided), Stop> {
         let (strong, name) = (self.strong, self.name);
+        self.fence = strong.cluster.restart_fence.mark();
         let place = Place::of(&strong.replica, name.bucket, name.key.clone())?;
         fitness(&strong.replica, &place)?;
         let era = place.view.last_changed(place.partition);
@@ -230,6 +234,7 @@ impl<'a> Round<'a> {
         self.can_be_won(&place, &mut reports)?;
         let (summary, own) = owner::vote(&strong.replica, &name.row)?;
         let refused_by = strong.homes.with(&name.row, |key| key.refused_by);
+        let refused_by = refused_by.max(strong.replica.steps.promised_by_peers(era));
         let (ballot, base, own) = match Home::plan(
             &own,
             refused_by,
@@ -267,7 +272,7 @@ impl<'a> Round<'a> {
             has_voted |= owner == me;
             match vote {
                 Vote::Accepted => majority.agree(owner),
-                Vote::Promised(_) | Vote::Refused(_) => majority.refuse(owner),
+                Vote::Promised(_) | Vote::Copied(_) | Vote::Refused(_) => majority.refuse(owner),
             };
         }
         if majority.verdict() == Verdict::Lost {
@@ -347,7 +352,7 @@ impl<'a> Round<'a> {
         let mut promises = Promises::of(votes.majority, own.clone());
         while promises.verdict() == Verdict::Pending {
             match self.hear(&mut votes.steps, place, due, reports).await? {
-                (owner, Vote::Promised(record)) => {
+                (owner, Vote::Promised(record) | Vote::Copied(record)) => {
                     promises.promised(owner, record.as_ref().unwrap_or(&own))
                 }
                 (owner, Vote::Accepted | Vote::Refused(_)) => promises.refused(owner),
@@ -421,7 +426,8 @@ impl<'a> Round<'a> {
         reports: &mut Reports,
     ) -> Result<(NodeId, Vote), Stop> {
         let next = tokio::time::timeout_at(due.deadline, steps.next()).await;
-        if place.is_stale(&self.strong.cluster) {
+        let cluster = &self.strong.cluster;
+        if place.is_stale(cluster) || cluster.restart_fence.has_moved(self.fence) {
             return Err(Stop::Again);
         }
         let Ok(Some((owner, vote))) = next else {
@@ -429,7 +435,7 @@ impl<'a> Round<'a> {
             return Err(Stop::For(Failure::refused(ErrorCode::DeadlinePassed, detail)));
         };
         let outcome = match &vote {
-            Vote::Accepted | Vote::Promised(_) => Outcome::Durable,
+            Vote::Accepted | Vote::Promised(_) | Vote::Copied(_) => Outcome::Durable,
             Vote::Refused(outcome) => *outcome,
         };
         reports.note(owner, outcome, self.strong.clock.now());
@@ -447,6 +453,8 @@ impl<'a> Round<'a> {
 pub(super) enum Vote {
     /// It has promised, and has this record; none: the one that the home has.
     Promised(Option<Kept>),
+    /// The same, but the owner has copied the record during recovery and has not accepted it.
+    Copied(Option<Kept>),
     Accepted,
     Refused(Outcome),
 }
@@ -516,6 +524,7 @@ pub(super) fn ask(
         };
         let vote = match answer {
             Ok((_, Reply::Replicated(done))) => {
+                strong.cluster.restart_fence.observe(to, done.fence);
                 strong.traces.note_of_others(due, done.trace);
                 match done.promised {
                     Some(promised) => outbid(promised),
@@ -524,13 +533,15 @@ pub(super) fn ask(
                 }
             }
             Ok((_, Reply::Fetched(found))) => {
+                strong.cluster.restart_fence.observe(to, found.fence);
                 strong.traces.note_of_others(due, found.trace);
+                let holds = if found.copied { Vote::Copied } else { Vote::Promised };
                 match (found.promised, found.doubt) {
                     (Some(promised), _) => outbid(promised),
-                    (None, Doubt::No) if found.same => Vote::Promised(None),
+                    (None, Doubt::No) if found.same => holds(None),
                     (None, Doubt::No) if !found.known => Vote::Promised(Some(Kept::nothing())),
                     (None, Doubt::No) => match strong.replica.decoded(bucket, &found.state) {
-                        Some(state) => Vote::Promised(Some(Kept(state))),
+                        Some(state) => holds(Some(Kept(state))),
                         None => Vote::Refused(Outcome::Corrupt),
                     },
                     (None, Doubt::Damaged) => Vote::Refused(Outcome::Corrupt),

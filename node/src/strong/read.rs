@@ -5,7 +5,7 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use atoll_paxos::{Reading, Stamped as _, Step};
+use atoll_paxos::{Ballot, Reading, Stamped as _, Step};
 use atoll_ring::NodeId;
 use atoll_transport::Boxed;
 use atoll_wire::{
@@ -21,6 +21,7 @@ use super::{
     transact,
 };
 use crate::{
+    cluster::restart_fence::FenceMark,
     mutation::{self, Mutation},
     replica::{
         place::Place,
@@ -80,6 +81,10 @@ async fn newest(
         round_trips += read.round_trips;
         if let Some(record) = record {
             read.round_trips = round_trips;
+            if read.has_met_copy {
+                // A new ballot replaces the copy, so that later reads need one round trip again.
+                home::settle(strong, due.bucket, key, Ballot::NONE);
+            }
             return Ok((read, record));
         }
         if tries >= TRIES_MAX {
@@ -139,6 +144,9 @@ struct Read<'a> {
     /// Owners that were not asked yet, the best first.
     reserve: VecDeque<NodeId>,
     round_trips: u8,
+    fence: FenceMark,
+    /// An owner held the record only as a copy.
+    has_met_copy: bool,
 }
 
 impl<'a> Read<'a> {
@@ -161,6 +169,8 @@ impl<'a> Read<'a> {
             steps: FuturesUnordered::new(),
             reserve: order.into(),
             round_trips: 1,
+            fence: strong.cluster.restart_fence.mark(),
+            has_met_copy: false,
             place,
         };
         for _ in 0..enough {
@@ -182,14 +192,20 @@ impl<'a> Read<'a> {
     /// The own copy counts when it is on the disk.
     fn ask_ourselves(&mut self) -> Boxed<(NodeId, Vote)> {
         let (strong, row, me) = (self.strong, &self.place.row, self.strong.cluster.id);
-        let own = owner::vote(&strong.replica, row).ok().map(|(_, own)| own.record().clone());
+        let own = owner::vote(&strong.replica, row).ok().map(|(_, own)| own);
+        let holds = if own.as_ref().is_some_and(|own| own.is_copy()) {
+            Vote::Copied
+        } else {
+            Vote::Promised
+        };
+        let own = own.map(|own| own.record().clone());
         strong.traces.note(self.due, Deed::OwnCopyRead);
         self.own.clone_from(&own);
         let settled = strong.replica.disk.settled();
         let is_damaged = own.is_none() && strong.replica.quarantine.covers(row);
         Box::pin(async move {
             let vote = match (own, settled.done().await) {
-                (Some(own), Ok(())) => Vote::Promised(Some(own)),
+                (Some(own), Ok(())) => holds(Some(own)),
                 (None, _) if is_damaged => Vote::Refused(Outcome::Corrupt),
                 (Some(_) | None, _) => Vote::Refused(Outcome::InDoubt),
             };
@@ -232,7 +248,8 @@ impl<'a> Read<'a> {
                     continue;
                 }
             };
-            if self.place.is_stale(&self.strong.cluster) {
+            let cluster = &self.strong.cluster;
+            if self.place.is_stale(cluster) || cluster.restart_fence.has_moved(self.fence) {
                 return Ok(None);
             }
             match self.count(next) {
@@ -249,7 +266,7 @@ impl<'a> Read<'a> {
 
     fn count(&mut self, (owner, vote): (NodeId, Vote)) -> Step<Kept> {
         let outcome = match &vote {
-            Vote::Promised(_) | Vote::Accepted => Outcome::Current,
+            Vote::Promised(_) | Vote::Copied(_) | Vote::Accepted => Outcome::Current,
             Vote::Refused(outcome) => *outcome,
         };
         self.reports.note(owner, outcome, self.strong.clock.now());
@@ -261,6 +278,14 @@ impl<'a> Read<'a> {
             Vote::Promised(None) => match self.own.clone() {
                 Some(own) => self.reading.heard(owner, &own),
                 None => self.reading.refused(owner), // nobody asked that
+            },
+            Vote::Copied(record) => match record.or_else(|| self.own.clone()) {
+                Some(record) => {
+                    self.has_met_copy = true;
+                    self.strong.replica.steps.hear(record.stamp().step);
+                    self.reading.heard_copy(owner, &record)
+                }
+                None => self.reading.refused(owner),
             },
             Vote::Accepted => self.reading.accepted(owner),
             Vote::Refused(_) => {
@@ -295,7 +320,7 @@ impl<'a> Read<'a> {
     fn accept_ourselves(&self, record: &Kept) -> Boxed<(NodeId, Vote)> {
         let (strong, me) = (self.strong, self.strong.cluster.id);
         let taken = owner::accept(&strong.replica, &self.place.row, record.clone(), Ack::Durable);
-        let counts = owner::may_vote(&strong.replica, &self.place.row, None);
+        let counts = owner::may_vote(&strong.replica, &self.place.row);
         Box::pin(async move {
             let is_kept = match taken {
                 Ok(owner::Taken::In(on_disk)) => on_disk.done().await.is_ok(),
@@ -331,6 +356,10 @@ impl<'a> Read<'a> {
             "a read of a strong key needs more than half of its {owners} owners, and too few have answered ({})",
             self.reports.missing()
         );
+        let detail = match self.strong.replica.lifecycle.recovery.waits_for().is_empty() {
+            true => detail,
+            false => format!("{detail}; {}", self.strong.replica.lifecycle.recovery.explain()),
+        };
         Failure::refused(code, detail)
     }
 

@@ -120,6 +120,7 @@ impl Cluster {
                 collection_period: None,
                 scrub_period: atoll_node::SCRUB_PERIOD,
                 recovery_delay: atoll_node::RECOVERY_DELAY,
+                unverified_start: atoll_node::UnverifiedStart::Serve,
                 clock_bound: atoll_node::CLOCK_BOUND,
                 certificate: Arc::default(),
             });

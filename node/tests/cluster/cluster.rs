@@ -12,7 +12,7 @@ use std::{
 
 use atoll_antientropy::{Kind, Operation, Reading, Secret, Sibling, State};
 use atoll_node::{
-    HintLimits, Node, Parts, Past, SCRUB_PERIOD, SimulatedClock,
+    HintLimits, Node, Parts, Past, SCRUB_PERIOD, SimulatedClock, UnverifiedStart,
     membership::seeded::SeededLog,
     storage::{
         Space, Store as _, StoreError, Write, commit::Disk, mark::DurableMark, memory::MemoryStore,
@@ -50,6 +50,8 @@ pub struct Cluster {
     pub hint_limits: HintLimits,
     /// Likewise.
     pub scrub_period: Duration,
+    /// Likewise.
+    pub unverified_start: UnverifiedStart,
     /// Likewise. None, as in most tests: tombstones and expired values stay, and can be looked at.
     pub collection_period: Option<Duration>,
     /// Nodes do not compare what they hold, see [`Cluster::release_exchange`].
@@ -196,6 +198,7 @@ impl Cluster {
             operations: Arc::default(),
             hint_limits,
             scrub_period: SCRUB_PERIOD,
+            unverified_start: UnverifiedStart::Serve,
             collection_period: None,
         };
         for id in 1..=nodes {
@@ -265,6 +268,7 @@ impl Cluster {
             hint_limits: self.hint_limits,
             scrub_period: self.scrub_period,
             recovery_delay: atoll_node::RECOVERY_DELAY,
+            unverified_start: self.unverified_start,
             collection_period: self.collection_period,
             clock_bound: atoll_node::CLOCK_BOUND,
             id,

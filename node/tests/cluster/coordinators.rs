@@ -205,8 +205,9 @@ async fn the_context_of_a_busy_fallback_stays_short() {
         cluster.settle().await;
     }
     let hint = cluster.hint(fallbacks[0], owners[0], "k").expect("kept");
-    let actors = 2; // the fallback, and the owner that came and went in order
-    assert_eq!(hint.context().intervals(), actors);
+    let of = |node: NodeId| hint.context().iter().filter(|it| it.actor.node == node.0).count();
+    assert_eq!(of(fallbacks[0]), 1);
+    assert_eq!(of(owners[1]), 5, "one incarnation per start that reached two of four peers");
 }
 
 /// The only owner that is up has a damaged record of the key. It takes part in the write, whoever coordinates: what it

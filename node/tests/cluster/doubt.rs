@@ -123,7 +123,6 @@ async fn doubt_outlives_a_restart() {
     cluster.crash(LOST);
     cluster.boot(LOST).await;
     let after = cluster.status(LOST).await;
-    assert_eq!(after.incarnation, before.incarnation);
     assert_eq!((after.partitions_in_doubt, after.doubt), (64, before.doubt));
     cluster.get(OTHER, "k", &r(2)).await.expect_err("one answer counts");
 }

@@ -138,6 +138,7 @@ async fn start(
         collection_period: None,
         scrub_period: atoll_node::SCRUB_PERIOD,
         recovery_delay: atoll_node::RECOVERY_DELAY,
+        unverified_start: atoll_node::UnverifiedStart::Serve,
         clock_bound: atoll_node::CLOCK_BOUND,
         id: NodeId(id),
         view: view.clone(),
@@ -200,9 +201,12 @@ async fn bytes_until_it_is_known_what_differs() {
                 let (disk, writer) = Disk::on_task(store.clone(), sync, None).expect("new");
                 nodes.push((start(id, &view, &network, disk, &counted, true).await, writer));
             }
+            // recovery after the start, in which both nodes fetch, is not measured
+            nodes.iter().for_each(|(node, _)| node.hold_exchange(true));
             for (node, _) in &nodes {
                 node.rise().await.expect("memory");
             }
+            nodes.iter().for_each(|(node, _)| node.hold_exchange(false));
             while counted.fetched.load(Ordering::Relaxed) == 0 {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }

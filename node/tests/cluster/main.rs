@@ -51,6 +51,7 @@ mod replans;
 mod replicas;
 mod request_stats;
 mod retire;
+mod rollback;
 mod scrub;
 mod sessions;
 mod siblings;

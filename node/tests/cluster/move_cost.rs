@@ -143,6 +143,7 @@ impl Place {
             collection_period: None,
             scrub_period: atoll_node::SCRUB_PERIOD,
             recovery_delay: atoll_node::RECOVERY_DELAY,
+            unverified_start: atoll_node::UnverifiedStart::Serve,
             clock_bound: atoll_node::CLOCK_BOUND,
             id,
             view: Arc::new(self.view),

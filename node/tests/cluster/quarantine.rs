@@ -121,6 +121,9 @@ async fn damaged_on_every_owner_is_an_error_of_its_own() {
     let owners = cluster.owners("k");
     cluster.put(owners[0], "k", "v", &blind(), &w(3)).await.expect("up");
     let backup = cluster.backup(owners[2]);
+    cluster.crash(owners[2]); // the peers will know of a start that the copy has not seen
+    cluster.boot(owners[2]).await;
+    cluster.settle().await;
     for owner in &owners {
         assert!(cluster.store(*owner).damage(Space::Data, &cluster.row("k")));
     }

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use atoll_node::{Faults, HintLimits, Node};
+use atoll_node::{Faults, HintLimits, Node, UnverifiedStart};
 use atoll_ring::{Command, Entry, Epoch, NodeId, Plan, View, Wish};
 use atoll_wire::{Effect, ErrorCode, Outcome, limits::TIMEOUT_MS_MAX};
 
@@ -18,6 +18,13 @@ const ALL: [NodeId; 3] = [ONE, TWO, THREE];
 
 async fn incarnation(cluster: &Cluster, node: NodeId) -> u32 {
     cluster.status(node).await.incarnation
+}
+
+/// Restarts a node, so that its peers know of a start that an earlier copy has not seen.
+async fn restart(cluster: &mut Cluster, node: NodeId) {
+    cluster.crash(node);
+    cluster.boot(node).await;
+    cluster.settle().await;
 }
 
 /// What is on the walls of all machines from now on; a day after the last time.
@@ -113,13 +120,14 @@ async fn an_emptied_node_serves_alone() {
     cluster.put(ONE, "k", "owner", &blind(), &w(1)).await.expect("it knows the view again");
 }
 
-/// A directory restored from an older copy, with all that lies beside the store, looks whole. Its peers remember more.
+/// A directory restored from an older copy, with all that lies beside the store, looks whole. Its peers remember a later start.
 /// What it wrote after the copy was made is on the other owners, and its next write does not erase it.
 #[tokio::test(start_paused = true)]
 async fn a_restored_copy_is_noticed_by_the_peers() {
     let mut cluster = Cluster::start(3).await;
     cluster.put(ONE, "k", "before", &blind(), &w(3)).await.expect("up");
     let copy = cluster.backup(ONE);
+    restart(&mut cluster, ONE).await;
     cluster.put(ONE, "k", "after", &blind(), &w(3)).await.expect("up");
     cluster.settle().await;
     cluster.crash(ONE);
@@ -127,7 +135,7 @@ async fn a_restored_copy_is_noticed_by_the_peers() {
     cluster.boot(ONE).await;
     let status = cluster.status(ONE).await;
     assert_ne!(status.incarnation, 0);
-    assert!(status.doubt.contains("remembers its commit"), "{}", status.doubt);
+    assert!(status.doubt.contains("remembers a start"), "{}", status.doubt);
     let stored = cluster.put(ONE, "k", "again", &blind(), &w(3)).await.expect("up");
     assert_eq!((stored.dot.0, stored.dot.1), (1, status.incarnation));
     let found = cluster.get(TWO, "k", &r(2)).await.expect("up");
@@ -139,6 +147,7 @@ async fn a_restored_copy_is_noticed_by_the_peers() {
 async fn what_peers_remember_of_a_node_is_durable() {
     let mut cluster = Cluster::start(3).await;
     let copy = cluster.backup(ONE);
+    restart(&mut cluster, ONE).await;
     cluster.put(ONE, "k", "after", &blind(), &w(3)).await.expect("up");
     cluster.settle().await;
     cluster.put(ONE, "k2", "their next commits", &blind(), &w(3)).await.expect("up");
@@ -177,6 +186,7 @@ async fn a_lost_tail_is_noticed_by_the_mark_alone() {
 async fn a_restored_copy_that_begins_alone_loses_nothing() {
     let mut cluster = Cluster::start(3).await;
     let copy = cluster.backup(ONE);
+    restart(&mut cluster, ONE).await;
     cluster.put(ONE, "k", "A", &blind(), &w(3)).await.expect("up");
     cluster.settle().await;
     cluster.crash(ONE);
@@ -194,7 +204,7 @@ async fn a_restored_copy_that_begins_alone_loses_nothing() {
     cluster.rejoin(ONE);
     cluster.settle().await;
     let met = cluster.status(ONE).await;
-    assert!(met.doubt.contains("remembers its commit"), "{}", met.doubt);
+    assert!(met.doubt.contains("remembers a start"), "{}", met.doubt);
     assert_ne!(met.incarnation, alone.incarnation, "and there may be a copy of the copy");
     cluster.put(ONE, "k", "C", &blind(), &w(3)).await.expect("it serves");
     for node in ALL {
@@ -209,6 +219,7 @@ async fn a_restored_copy_that_begins_alone_loses_nothing() {
 async fn a_copy_does_not_count_before_it_has_heard_its_peers() {
     for delay_ms in 0..40 {
         let mut cluster = Cluster::start(3).await;
+        cluster.unverified_start = UnverifiedStart::Wait;
         let copy = cluster.backup(ONE);
         cluster.crash(TWO);
         cluster.put(ONE, "k", "v", &blind(), &w(2)).await.expect("two are there");
@@ -286,6 +297,7 @@ async fn a_context_from_before_a_restore_of_all_erases_nothing() {
 async fn a_context_that_knows_too_much_is_refused() {
     let mut cluster = Cluster::start(3).await;
     let copies = ALL.map(|node| cluster.backup(node));
+    restart(&mut cluster, ONE).await; // skips as many counters as the start from the copy will
     for number in 0..9 {
         cluster.put(ONE, "k", &format!("gone{number}"), &blind(), &w(3)).await.expect("up");
     }
@@ -320,6 +332,7 @@ async fn a_cluster_restored_from_different_moments_serves_at_once() {
     cluster.settle().await;
     cluster.crash_all(&ALL);
     ALL.iter().zip(&copies).for_each(|(node, copy)| cluster.restore(*node, copy));
+    cluster.release_exchange();
     cluster.boot_all(&ALL).await;
     tokio::time::sleep(Duration::from_secs(1)).await; // until they have heard each other
     for via in ALL {
@@ -333,7 +346,6 @@ async fn a_cluster_restored_from_different_moments_serves_at_once() {
         assert_eq!(values(&found), [""; 0]);
         cluster.put(via, "new", &via.to_string(), &blind(), &w(2)).await.expect("at once");
     }
-    cluster.release_exchange();
     tokio::time::sleep(Duration::from_millis(3 * u64::from(TIMEOUT_MS_MAX))).await;
     for node in ALL {
         assert_eq!(cluster.status(node).await.partitions_in_doubt, 0, "{node}");

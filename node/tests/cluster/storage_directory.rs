@@ -8,7 +8,6 @@ use std::{
 
 use atoll_node::storage::directory::{Directory, DirectoryError};
 use atoll_ring::{ClusterId, NodeId};
-use atoll_wire::Commit;
 
 fn open(path: &Path, node: u32, first: bool) -> Result<Directory, DirectoryError> {
     let directory = Directory::open(path, ClusterId([1; 16]), NodeId(node), first)?;
@@ -43,13 +42,13 @@ fn a_start_that_was_cut_short_can_be_repeated() {
         fs::create_dir(cut_short.store()).expect("ours");
         fs::write(cut_short.store().join("half"), "made").expect("ours");
         fs::write(path.join("identity.new"), "for").expect("ours");
-        cut_short.mark().expect("ours").set(Commit { sequence: 5, chain: 1 });
+        cut_short.mark().expect("ours").set(5);
         drop(cut_short);
         let again = open(path, 1, first).expect("again");
         assert_eq!(again.is_new(), first);
         assert_eq!(again.lost().is_some(), !first);
         assert!(!again.store().exists());
-        assert_eq!(again.mark().expect("ours").read(), Commit::default());
+        assert_eq!(again.mark().expect("ours").read(), 0);
         fs::create_dir(again.store()).expect("ours");
         fs::write(again.store().join("whole"), "store").expect("ours");
         drop(again);

@@ -295,7 +295,6 @@ async fn who_has_forgotten_has_no_vote() {
     cluster.settle().await;
     bucket.done(N[0], "seat", put("ben")).await;
     bucket.assert_is(N[2], "seat", "ben").await;
-    assert_eq!(cluster.log.head().member(N[2]).expect("a member").incarnation, 1);
 }
 
 /// Two of three have lost their disks: they are no witnesses for each other, and nobody says that an older value is the latest. Somebody has

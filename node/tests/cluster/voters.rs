@@ -410,3 +410,34 @@ async fn a_log_begins_anew_only_when_all_voters_are_there() {
     group.boot(leader).await;
     group.until_taken(wiped[0], &invite(2)).await;
 }
+
+/// A follower loses an entry that only it and the leader had. The epoch of that entry must not be
+/// given to another change, whether the leader is reachable at the follower's start or not.
+#[tokio::test(start_paused = true)]
+async fn rolled_back_voter_does_not_lose_a_committed_entry() {
+    use atoll_node::UnverifiedStart::{Serve, Wait};
+    for (mode, is_leader_up) in [(Wait, false), (Wait, true), (Serve, true)] {
+        let mut group = Group::start(3).await;
+        group.unverified_start = mode;
+        let leader = group.leader().await;
+        group.until_epoch(group.until_taken(leader, &invite(1)).await).await;
+        let others: Vec<NodeId> = group.up().into_iter().filter(|id| *id != leader).collect();
+        let (follower, lagging) = (others[0], others[1]);
+        let copy = group.store(follower).copy();
+        group.isolate(lagging);
+        let committed = group.until_taken(leader, &invite(2)).await;
+        group.roll_back(follower, copy).await;
+        if !is_leader_up {
+            group.crash(leader).await;
+        }
+        group.network.mend_all();
+        group.boot(follower).await;
+        tokio::time::sleep(Duration::from_secs(20)).await;
+        if !is_leader_up {
+            group.ask(follower, &invite(3)).await.expect_err("the follower waits for the leader");
+            group.boot(leader).await;
+        }
+        group.leader().await;
+        assert!(group.until_taken(follower, &invite(4)).await > committed);
+    }
+}

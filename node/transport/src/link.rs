@@ -427,7 +427,8 @@ mod tests {
         let reply = Reply::Pong(Pong {
             node: 1,
             start_id: 0,
-            commit: atoll_wire::Commit::default(),
+            fence: 0,
+            round_floor: 0,
             roots: atoll_wire::Roots::default(),
             wall_ms: 1_700_000_000_001,
             buckets: 0,

@@ -63,9 +63,9 @@ pub use reply::{
     Replicated, Reply, Returned, Stored, Unmatched, ViewReply, Welcome,
 };
 pub use request::{
-    Ack, BucketChange, BucketsQuery, Change, Commit, Compare, CompareRoots, Dump, Entries,
-    Envelope, Fetch, Get, Hello, Lane, Ping, Recall, Repair, RepairQuery, RepairRun, Replicate,
-    Roots, StatusQuery, ViewQuery, Write,
+    Ack, BucketChange, BucketsQuery, Change, Compare, CompareRoots, Dump, Entries, Envelope, Fetch,
+    Get, Hello, Lane, Ping, Recall, Repair, RepairQuery, RepairRun, Replicate, Roots, Start,
+    StatusQuery, ViewQuery, Write,
 };
 pub use role::{Role, Roles};
 pub use strong::{Part, StrongWrite, Transact};

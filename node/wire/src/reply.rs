@@ -10,9 +10,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    BackupPage, Batched, BucketId, Collected, Commit, Covering, Dumped, Explained, Failure,
-    FaultsReport, LegsReport, Listed, ManyReply, MovesReport, Proposed, RaftReply, Remains,
-    RepairReport, Role, Roots, Scanned, Times, Trace,
+    BackupPage, Batched, BucketId, Collected, Covering, Dumped, Explained, Failure, FaultsReport,
+    LegsReport, Listed, ManyReply, MovesReport, Proposed, RaftReply, Remains, RepairReport, Role,
+    Roots, Scanned, Start, Times, Trace,
 };
 
 /// A dot as it travels: the actor's node and incarnation, and the counter.
@@ -105,10 +105,12 @@ pub struct Welcome {
 pub struct Pong {
     /// Who answers.
     pub node: u32,
-    /// Which process of it, as in [`crate::Ping`].
+    /// The [`Start::id`] of its process.
     pub start_id: u64,
-    /// The last commit that it has fsynced.
-    pub commit: Commit,
+    /// Its fence token, as in [`Replicated::fence`].
+    pub fence: u64,
+    /// It refuses all ballots up to this round; 0 = none.
+    pub round_floor: u32,
     /// What it holds of the partitions that both own.
     pub roots: Roots,
     /// Milliseconds since 1970 by its wall clock.
@@ -233,9 +235,11 @@ pub struct NodeStatus {
     pub reads_behind: u64,
     /// What it knows of the other nodes.
     pub peers: Vec<PeerStatus>,
-    /// Nodes that are up and have not said yet what they remember of this one since it started. Until they have, its answers
-    /// do not count in their reads.
+    /// Reachable nodes with which it has not synchronized since its start. It is ready when there
+    /// are none.
     pub unheard: Vec<u32>,
+    /// Unreachable nodes without which it cannot count towards some strong and strict quorums.
+    pub waits_for: Vec<u32>,
     /// Tombstones removed since the start.
     pub collected: u64,
     /// Expired values that it has deleted since the start.
@@ -314,6 +318,9 @@ pub struct Replicated {
     pub may_be_outdated: bool,
     /// Of a strong key: this ballot was promised, and what came is older. It was not taken in.
     pub promised: Option<Ballot>,
+    /// The replica's fence token. It changes when the replica starts and when a peer announces a
+    /// start. A coordinator that sees a new token repeats the round.
+    pub fence: u64,
 }
 
 /// The state of a key at one replica.
@@ -331,6 +338,10 @@ pub struct Fetched {
     pub same: bool,
     /// Of a strong key: this ballot was promised, which is above the one that was asked for. That one was not.
     pub promised: Option<Ballot>,
+    /// Of a strong key: the record was copied during recovery, so holding it is not a vote for it.
+    pub copied: bool,
+    /// The replica's fence token, as in [`Replicated::fence`].
+    pub fence: u64,
     /// The floor that holds for the key at this owner.
     pub floor: Floor,
     /// Tail: the canonical bytes of the state; empty if not known.
@@ -343,17 +354,22 @@ pub struct Fetched {
 pub enum Doubt {
     /// It has not: the answer counts.
     No,
-    /// It has started, and too few others have said yet what they remember of it. The answer counts as that of a fallback.
+    /// It has not synchronized with enough owners since its start. The answer counts as that of a
+    /// fallback.
     Unheard,
     /// It has lost memory, and was not compared with all other owners since. The answer does not count.
     Forgetful,
     /// Its record of the key was damaged. The answer does not count.
     Damaged,
+    /// Since its start it has synchronized with enough owners to hold every write that a majority
+    /// acknowledged, but not with all. The answer counts unless the read must see weaker writes.
+    Partial,
 }
 
 impl Doubt {
     /// All of them.
-    pub const ALL: [Doubt; 4] = [Doubt::No, Doubt::Unheard, Doubt::Forgetful, Doubt::Damaged];
+    pub const ALL: [Doubt; 5] =
+        [Doubt::No, Doubt::Unheard, Doubt::Forgetful, Doubt::Damaged, Doubt::Partial];
 }
 
 /// Who took part in an answer, and how.
@@ -511,15 +527,15 @@ pub struct RepairStarted {
     pub partitions: u32,
 }
 
-/// What a node remembers of another.
+/// The reply to the announcement of a start.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recalled {
-    /// Whether its word counts: what a node knows from its disk alone may come from an older copy.
-    pub vouches: bool,
     /// Another process serves under the name of the one that asks, and still answers.
     pub elsewhere: bool,
-    /// The last commit it was told of; of several histories that of the highest number.
-    pub commit: Commit,
+    /// The sender's start with the highest number that this node knew before.
+    pub start: Start,
+    /// This node has promised no ballot of a higher round, for any key.
+    pub round: u32,
 }
 
 /// Which of the things compared are different.

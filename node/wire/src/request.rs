@@ -66,26 +66,21 @@ pub struct Hello {
 pub struct Ping {
     /// The sender.
     pub node: u32,
-    /// Which process of the sender speaks: drawn at its start.
-    pub start_id: u64,
-    /// The last commit that the sender has fsynced. The receiver remembers it, see [`Recall`].
-    pub commit: Commit,
+    /// The sender's current start; the default until the receiver has answered its [`Recall`].
+    pub start: Start,
     /// What the sender holds of the partitions that both own.
     pub roots: Roots,
     /// The digest of the buckets that the sender knows.
     pub buckets: u64,
 }
 
-/// A commit: its number, and a fingerprint of it and all before it. Two histories with the same number and different
-/// chains are not the same history.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
-pub struct Commit {
-    /// From 1; 0 = none.
-    pub sequence: u64,
-    /// The first 8 bytes of blake3 over the chain before and what this commit wrote.
-    pub chain: u64,
+/// Identifies one start of a node. The default value means "no start".
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Start {
+    /// Counts the starts of the data directory, from 1. It repeats after a rollback.
+    pub number: u64,
+    /// Drawn at random for each start.
+    pub id: u64,
 }
 
 /// The trees of all partitions that two nodes share, in one number. Equal numbers under the same epoch: equal states, so
@@ -325,18 +320,14 @@ pub struct Dump {
     pub after: Bytes,
 }
 
-/// Asks what the receiver remembers of the sender, before the sender gives out its first dot after a start, or when it meets
-/// a node that it could not ask then.
+/// Announces a start of the sender. The receiver changes its fence token, and returns the last start
+/// that it knew and the highest ballot round that it may have promised.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recall {
     /// The sender.
     pub node: u32,
-    /// Which process of the sender asks, as in [`Ping`].
-    pub start_id: u64,
-    /// The last commit that it found on its disk.
-    pub found: Commit,
-    /// The first that it made after that. Remembered from now on, if the receiver knows of none after `found`.
-    pub commit: Commit,
+    /// The sender's current start.
+    pub start: Start,
 }
 
 /// The roots of the partitions that both own, as the leaves of a tree in the order of the partitions: the hashes of the

@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use atoll_antientropy::{Context, ContextToken, Kind, Secret, State};
 use atoll_node::{
-    HintLimits, Node, Parts, Past, SCRUB_PERIOD, SimulatedClock,
+    HintLimits, Node, Parts, Past, SCRUB_PERIOD, SimulatedClock, UnverifiedStart,
     membership::seeded::SeededLog,
     storage::{
         Space, Store as _, StoreError,
@@ -69,6 +69,8 @@ pub struct Cluster {
     hint_limits: HintLimits,
     /// Likewise; none = tombstones stay.
     pub collection_period: Option<Duration>,
+    /// Likewise.
+    pub unverified_start: UnverifiedStart,
     /// The keys that clients use. Of one that was collected no disk has a row.
     pub keys: Vec<String>,
     /// Those of the other kinds, whether nodes know them or not: their ids follow from what they are.
@@ -142,6 +144,7 @@ impl Cluster {
             engine_seeds: None,
             hint_limits,
             collection_period: None,
+            unverified_start: UnverifiedStart::Serve,
             keys: Vec::new(),
             buckets: Kind::ALL.into_iter().map(|kind| (kind, bucket_of(kind))).collect(),
             is_wide: false,
@@ -295,6 +298,7 @@ impl Cluster {
             start_id,
             hint_limits: self.hint_limits,
             collection_period: self.collection_period,
+            unverified_start: self.unverified_start,
             view,
             log: self.log.clone(),
             network: self.network.clone(),
@@ -315,6 +319,7 @@ impl Cluster {
             start_id: self.chance.draw(),
             hint_limits: self.hint_limits,
             collection_period: self.collection_period,
+            unverified_start: self.unverified_start,
             view: Arc::new(stored_view(&machine.store)?),
             log: self.log.clone(),
             network: self.network.clone(),
@@ -573,6 +578,7 @@ pub struct Start {
     past: Past,
     start_id: u64,
     collection_period: Option<Duration>,
+    unverified_start: UnverifiedStart,
     hint_limits: HintLimits,
     view: Arc<View>,
     log: Arc<SeededLog>,
@@ -614,6 +620,7 @@ impl Start {
             start_id: self.start_id,
             hint_limits: self.hint_limits,
             collection_period: self.collection_period,
+            unverified_start: self.unverified_start,
             scrub_period: SCRUB_PERIOD,
             recovery_delay: atoll_node::RECOVERY_DELAY,
             clock_bound: atoll_node::CLOCK_BOUND,

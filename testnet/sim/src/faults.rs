@@ -68,8 +68,8 @@ kinds! {
     LostTail = "lost-tail";
     /// A disk is replaced by an older copy of itself.
     OldCopy = "old-copy";
-    /// A disk is put back to an older copy, with all that lies beside it, so that nothing looks wrong; then its node starts
-    /// alone.
+    /// A disk is put back to an older copy, with all that lies beside it, so that nothing looks wrong; then its node starts,
+    /// often cut off from others.
     Restored = "restored";
     /// All disks are put back likewise, to copies of one moment or of several.
     Rollback = "rollback";

@@ -72,6 +72,11 @@ pub fn word(mutation: Mutation) -> &'static str {
         Mutation::TrustView => "trust-view",
         Mutation::SameCounters => "same-counters",
         Mutation::TwoProcesses => "two-processes",
+        Mutation::SkipRecovery => "skip-recovery",
+        Mutation::RecoverFromOne => "recover-from-one",
+        Mutation::SkipPromiseTransfer => "skip-promise-transfer",
+        Mutation::SkipRestartFence => "skip-restart-fence",
+        Mutation::CopyIsVote => "copy-is-vote",
         Mutation::ForgetSession => "forget-session",
         Mutation::CountTwice => "count-twice",
         Mutation::RemoveUnseen => "remove-unseen",
@@ -85,7 +90,6 @@ pub fn word(mutation: Mutation) -> &'static str {
         Mutation::RepairAgainstPromise => "repair-against-promise",
         Mutation::VoteAsBefore => "vote-as-before",
         Mutation::VoteAfterOne => "vote-after-one",
-        Mutation::KeepEra => "keep-era",
         Mutation::RefusedIsNotApplied => "refused-is-not-applied",
         Mutation::RaiseSince => "raise-since",
         Mutation::OneMajority => "one-majority",
@@ -163,7 +167,16 @@ pub enum Where {
 
 /// Whether a bug is one of strong keys: others are looked for without them.
 pub fn is_of_strong(mutation: Mutation) -> bool {
-    matches!(place(mutation), Where::Strong | Where::Backup)
+    matches!(place(mutation), Where::Strong | Where::Backup) || is_of_recovery(mutation)
+}
+
+/// Returns true for a bug in recovery after a start. It is looked for with nodes that wait.
+pub fn is_of_recovery(mutation: Mutation) -> bool {
+    use Mutation::{
+        CopyIsVote, RecoverFromOne, SkipPromiseTransfer, SkipRecovery, SkipRestartFence,
+    };
+    [SkipRecovery, RecoverFromOne, SkipPromiseTransfer, SkipRestartFence, CopyIsVote]
+        .contains(&mutation)
 }
 
 /// Whether a bug is one of watches: others are looked for without watchers.
@@ -186,7 +199,11 @@ pub fn place(mutation: Mutation) -> Where {
         | Mutation::BackupIgnoresCoverage => Where::Backup,
         Mutation::FenceOthersOnly
         | Mutation::VoteAfterOne
-        | Mutation::KeepEra
+        | Mutation::SkipRecovery
+        | Mutation::RecoverFromOne
+        | Mutation::SkipPromiseTransfer
+        | Mutation::SkipRestartFence
+        | Mutation::CopyIsVote
         | Mutation::RefusedIsNotApplied
         | Mutation::RaiseSince
         | Mutation::OneMajority

@@ -208,8 +208,8 @@ impl Nemesis {
                 risen.push(*node);
             }
             // it may find out late, from whom it could not reach before
-            let was_told = cluster.node(*node).is_some_and(|node| node.was_told_by_all());
-            !status.rising.is_empty() || status.partitions_in_doubt > 0 || !was_told
+            let is_recovered = cluster.node(*node).is_some_and(|node| node.is_recovered());
+            !status.rising.is_empty() || status.partitions_in_doubt > 0 || !is_recovered
         });
         damaged.retain(|(node, row)| {
             let store = &cluster.machine(*node).store;

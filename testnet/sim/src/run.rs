@@ -14,7 +14,7 @@ use std::{
 
 use atoll_antientropy::{Floor, Lifetime};
 use atoll_node::{
-    Clock as _, HintLimits,
+    Clock as _, HintLimits, UnverifiedStart,
     mutation::Mutation,
     storage::{Space, rows},
 };
@@ -31,7 +31,7 @@ use crate::{
     faults::Kind,
     figures::Figures,
     kinds, locks,
-    mutations::{Where, is_of_strong, is_of_watches, place},
+    mutations::{Where, is_of_recovery, is_of_strong, is_of_watches, place},
     nemesis::Nemesis,
     operator::Operator,
     recorder::{Record, Recorder},
@@ -180,12 +180,15 @@ async fn story(seed: u64, settings: &Settings) -> Verdict {
         cluster.collection_period = Some(Duration::from_millis(of_collection.of(&PERIODS_MS)));
         keys.extend(QUEUE.map(str::to_owned));
     }
+    if settings.mutation.map_or(seed % 2 == 1, is_of_recovery) {
+        cluster.unverified_start = UnverifiedStart::Wait;
+    }
     let first = cluster.head();
 
     let mut recorder = Recorder::new(cluster.network.clone(), settings.aloud);
     recorder.say(format_args!(
-        "seed {seed}: {nodes} nodes, {sessions} sessions, {} keys, {limits:?}, faults {drawn:?}",
-        keys.len()
+        "seed {seed}: {nodes} nodes, {sessions} sessions, {} keys, {limits:?}, faults {drawn:?}, unverified_start = {}",
+        keys.len(), cluster.unverified_start
     ));
     let is_wide = cluster.is_wide;
     let world = RefCell::new(World::new(cluster, recorder, keys));

@@ -30,6 +30,7 @@ pub async fn run(home: &Home, args: UpArgs, format: Format) -> Result<()> {
         folder: args.dir,
         ephemeral: args.ephemeral,
         allow_faults: args.allow_faults,
+        unverified_start: args.unverified_start,
     };
     let launcher = launcher()?;
     // both from the beginning: between the start and the stay no Ctrl-C gets lost

@@ -35,6 +35,9 @@ pub(crate) async fn ready(request: &Request) -> Result<Response, Problem> {
         let Some(status) = serves(node) else {
             return Err(not_ready(format!("{node} does not serve")));
         };
+        if !status.unheard.is_empty() {
+            return Err(not_ready(format!("{node} is still synchronizing after its start")));
+        }
         let heard = |other: &NodeId| {
             *other == node || status.peers.iter().any(|peer| peer.up && NodeId(peer.node) == *other)
         };

@@ -5,4 +5,5 @@ mod histories;
 mod home;
 mod locks;
 mod majority;
+mod recovery;
 mod transactions;

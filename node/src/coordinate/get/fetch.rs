@@ -47,7 +47,9 @@ impl Fetched {
         let answer = Answer { state, floor };
         match doubt {
             Doubt::No => Fetched::State(answer),
-            Doubt::Unheard | Doubt::Forgetful | Doubt::Damaged => Fetched::InDoubt(answer, doubt),
+            Doubt::Unheard | Doubt::Partial | Doubt::Forgetful | Doubt::Damaged => {
+                Fetched::InDoubt(answer, doubt)
+            }
         }
     }
 }
@@ -95,6 +97,7 @@ fn fetch(
             coordinator.hedge.answered(coordinator.clock.now() - asked);
         }
         if let Ok((_, Reply::Fetched(found))) = &mut answer {
+            coordinator.cluster.restart_fence.observe(who.node(), found.fence);
             if !durable {
                 coordinator.peer_latencies.add(
                     who.node(),

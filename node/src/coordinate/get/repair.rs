@@ -351,6 +351,9 @@ async fn send(
         Request::Replicate(replicate),
     );
     let answer = tokio::time::timeout_at(deadline, call).await;
+    if let Ok(Ok((_, Reply::Replicated(done)))) = &answer {
+        coordinator.cluster.restart_fence.observe(owner, done.fence);
+    }
     // an owner that may be none any more makes nothing sure
     matches!(answer, Ok(Ok((_, Reply::Replicated(done)))) if !(is_owner && done.may_be_outdated))
 }

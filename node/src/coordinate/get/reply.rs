@@ -191,10 +191,13 @@ impl Read {
         let forgetful = named(&mut forgetful.into_iter());
         let mut words = String::new();
         if !unheard.is_empty() {
-            words += &format!(
-                "; {unheard}: too few other nodes were heard since the start to tell whether this copy is the latest, so it does \
-                 not count"
-            );
+            words += &match self.unheard.contains(&self.coordinator.cluster.id) {
+                true => format!("; {}", self.coordinator.replica.lifecycle.recovery.explain()),
+                false => format!(
+                    "; {unheard}: not synchronized with enough replicas since the start, so the \
+                     answer does not count (`atoll status` shows which are missing)"
+                ),
+            };
         }
         if !forgetful.is_empty() {
             words += &match is_one {

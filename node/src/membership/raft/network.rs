@@ -106,19 +106,24 @@ fn seal(to: Member, question: &Question) -> Bytes {
 }
 
 /// The way to the other members of the group.
-pub(super) struct Ways(pub(super) Weak<Membership>);
+pub(super) struct Ways {
+    pub(super) membership: Weak<Membership>,
+    /// No vote is requested for a log that ends before this; see [`super::rejoin`].
+    pub(super) log_floor: Option<LogId>,
+}
 
 impl RaftNetworkFactory<Group> for Ways {
     type Network = Way;
 
     async fn new_client(&mut self, target: u64, _: &EmptyNode) -> Way {
-        Way { membership: self.0.clone(), to: Member(target) }
+        Way { membership: self.membership.clone(), log_floor: self.log_floor, to: Member(target) }
     }
 }
 
 /// The way to one of them.
 pub(super) struct Way {
     membership: Weak<Membership>,
+    log_floor: Option<LogId>,
     to: Member,
 }
 
@@ -193,6 +198,9 @@ impl RaftNetwork<Group> for Way {
     }
 
     async fn vote(&mut self, rpc: VoteRequest<u64>, option: RPCOption) -> Rpc<VoteResponse<u64>> {
+        if rpc.last_log_id < self.log_floor {
+            return Err(NoAnswer::Away("this node's log may lack committed entries".into()).into());
+        }
         let term = rpc.vote.leader_id.term;
         let answer: VoteResponse<u64> = self.ask(Question::Vote(rpc), option.hard_ttl()).await?;
         check_term(&answer.vote, term).map_err(NoAnswer::Away)?;

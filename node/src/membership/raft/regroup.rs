@@ -21,7 +21,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{Shared, identity, recover};
+use super::{Shared, identity, recover, rejoin::Position, storage};
 use crate::{
     cluster::Cluster,
     membership::Membership,
@@ -39,11 +39,13 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(2);
 
 /// What a voter asks another one outside of any group.
 #[derive(Debug, Serialize, Deserialize)]
-enum Question {
+pub(super) enum Question {
     /// Do you have a vote, and which view?
     Standing,
     /// Give up your vote: all voters are there, and too few have one. I know this epoch.
     GiveUp(Epoch),
+    /// Which vote and last log ID have you stored? See [`super::rejoin`].
+    Position,
 }
 
 /// How a voter stands.
@@ -93,7 +95,21 @@ pub(super) async fn look(shared: &Shared, membership: &Arc<Membership>) -> Resul
 pub(super) async fn hear(shared: &Shared, from: NodeId, message: &[u8]) -> Result<Bytes, String> {
     let membership = shared.membership().ok_or("the node has ended")?;
     let question = postcard::from_bytes(message).map_err(|error| format!("no message: {error}"))?;
+    // a member may be about to become a voter, and has to verify its log first
+    let view = membership.cluster.view();
+    if !matches!(question, Question::Position) && !shared.is_voter(&view, from) {
+        return Err(format!("{from} does not vote on the membership log"));
+    }
     let answer = match question {
+        Question::Position => {
+            shared.disk.settled().done().await.map_err(|error| error.to_string())?;
+            let position = shared.member(&membership.cluster).and_then(|member| match member {
+                Some(member) => storage::position(&shared.disk, member),
+                None => Ok(Position::default()),
+            });
+            let position = position.map_err(|error| error.to_string())?;
+            postcard::to_stdvec(&Position { epoch: view.epoch().0, ..position })
+        }
         Question::Standing => {
             let standing = Standing {
                 has_vote: has_vote(shared, &membership.cluster)?,
@@ -102,7 +118,6 @@ pub(super) async fn hear(shared: &Shared, from: NodeId, message: &[u8]) -> Resul
             postcard::to_stdvec(&standing)
         }
         Question::GiveUp(epoch) => {
-            let view = membership.cluster.view();
             if !view.voters().contains(&from)
                 || !is_better((epoch, from), (view.epoch(), membership.cluster.id))
             {
@@ -136,7 +151,7 @@ async fn give_up(shared: &Shared, membership: &Membership) -> Result<(), String>
     given_up.map_err(|error| error.to_string())
 }
 
-async fn ask<T: DeserializeOwned>(
+pub(super) async fn ask<T: DeserializeOwned>(
     cluster: &Cluster,
     voter: NodeId,
     question: Question,

@@ -35,7 +35,7 @@ use openraft::{
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{Group, Line, LogId, Member, RaftEntry, StoredMembership, Vote};
+use super::{Group, Line, LogId, Member, RaftEntry, StoredMembership, Vote, rejoin::Position};
 use crate::{
     membership::Membership,
     storage::{Space, StoreError, Write, commit::Disk, meta},
@@ -141,6 +141,20 @@ impl Kept {
         Ok((Arc::new(Kept { disk, state: Mutex::new(state) }), applied))
     }
 
+    /// Adopts the highest vote of the other voters if it is above the stored one. A former leader
+    /// must be elected again, because its log may have lost entries that it had sent.
+    pub(super) async fn rejoin(&self, me: Member, highest: Vote) -> Result<(), StoreError> {
+        let own = self.state.lock().vote.unwrap_or_default();
+        let leader = own.leader_id.max(highest.leader_id);
+        if leader == own.leader_id && leader.node_id != me.0 {
+            return Ok(());
+        }
+        let vote = Vote::new(leader.term, leader.node_id);
+        self.write(vec![kept(VOTE, &vote)]).await?;
+        self.state.lock().vote = Some(vote);
+        Ok(())
+    }
+
     /// It has never voted, and knows no entry.
     pub(super) fn is_blank(&self) -> bool {
         let state = self.state.lock();
@@ -166,6 +180,24 @@ pub(super) fn begin_alone(
     writes.push(kept(PURGED, &last));
     writes.push(kept(APPLIED, applied));
     Ok(writes)
+}
+
+/// Reads the stored vote and last log ID; the default if the rows belong to another member.
+pub(super) fn position(disk: &Disk, me: Member) -> Result<Position, StoreError> {
+    let mut position = Position::default();
+    for (row, sealed) in disk.scan(Space::Meta, RAFT, None, usize::MAX)? {
+        let value = meta::open(&row, &sealed)?;
+        let mut last = None;
+        match &row[..] {
+            ID if meta::open_number(&row, &sealed)? != me.0 => return Ok(Position::default()),
+            ID | APPLIED => {}
+            VOTE => position.vote = Some(read(&row, &value)?),
+            PURGED => last = Some(read(&row, &value)?),
+            _ => last = Some(read::<RaftEntry>(&row, &value)?.log_id),
+        }
+        position.last_log_id = position.last_log_id.max(last);
+    }
+    Ok(position)
 }
 
 /// The highest term and index that a node's rows speak of, whoever they belong to.

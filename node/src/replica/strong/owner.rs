@@ -5,13 +5,12 @@
 
 use atoll_antientropy::{CausalPart, State};
 use atoll_paxos::{Acceptor, Ballot, Stamped as _};
-use atoll_ring::{NodeId, Partition};
+use atoll_ring::Partition;
 use atoll_wire::{Ack, Doubt, ErrorCode, Failure};
 use bytes::Bytes;
 
 use super::Kept;
 use crate::{
-    cluster::Cluster,
     mutation::{self, Mutation},
     replica::{self, Before, LocalReplica, buckets, fence},
     storage::{
@@ -33,32 +32,59 @@ pub(crate) enum Taken {
 
 /// Whether this owner's word on a key counts. It may once have known more, or have promised something, and have forgotten it. That its record
 /// is damaged shows when it is read, so this is asked after that.
-pub(crate) fn may_vote(replica: &LocalReplica, row: &Bytes, peer: Option<NodeId>) -> bool {
-    replica::doubt(replica, row, peer) == Doubt::No
+pub(crate) fn may_vote(replica: &LocalReplica, row: &Bytes) -> bool {
+    replica::doubt(replica, row) == Doubt::No
 }
 
-/// Accepts a record, whoever sends it: the home, a read that brings it to more owners, or a repair. An owner that has forgotten something
-/// takes in whatever is newer: its word does not count yet.
+/// Accepts a record, whoever sends it: the home, a read that brings it to more owners, or a repair. An owner that may not vote
+/// stores any newer record as a copy.
 pub(crate) fn accept(
     replica: &LocalReplica,
     row: &Bytes,
     record: Kept,
     ack: Ack,
 ) -> Result<Taken, Failure> {
+    take(replica, row, record, ack, false)
+}
+
+/// Stores a record that was fetched during recovery; as a copy, if a promise forbids accepting it.
+pub(crate) fn recover(replica: &LocalReplica, row: &Bytes, record: Kept) -> Result<(), Failure> {
+    take(replica, row, record, Ack::Durable, true).map(drop)
+}
+
+/// Returns true if the row holds a strong key's record that was copied and not accepted.
+pub(crate) fn holds_copy(replica: &LocalReplica, row: &Bytes) -> bool {
+    let is_copy = |own: Before| matches!(own.note, Some(Note::Copied(_)));
+    super::is_strong(replica, buckets::of_row(row))
+        && replica::before(replica, row, |_| Some(Kept::nothing().0))
+            .map_or(true, |own| own.is_some_and(is_copy))
+}
+
+fn take(
+    replica: &LocalReplica,
+    row: &Bytes,
+    record: Kept,
+    ack: Ack,
+    is_recovery: bool,
+) -> Result<Taken, Failure> {
     keeps(replica, row)?;
     let own = before(replica, row, |part| part.for_join(&record.0));
-    let (summary, mut own) = copy_of(own.map_err(|error| replica::stopping(&error))?);
-    let before = (own.record().stamp(), own.promised());
+    let (summary, mut own) = copy_of(replica, row, own.map_err(|error| replica::stopping(&error))?);
+    let position = |own: &Acceptor<Kept>| (own.record().stamp(), own.promised(), own.is_copy());
+    let before = position(&own);
     replica.steps.hear(record.stamp().step);
-    let is_forgetful =
-        matches!(replica::doubt(replica, row, None), Doubt::Damaged | Doubt::Forgetful);
-    if is_forgetful || mutation::is_on(Mutation::RepairAgainstPromise) {
+    if mutation::is_on(Mutation::RepairAgainstPromise) {
         own.copy(&record);
+    } else if !may_vote(replica, row) {
+        own.recover(&record);
     } else if let Err(refused) = own.accept(&record) {
-        return Ok(Taken::Outbid(refused.promised));
+        if !is_recovery {
+            return Ok(Taken::Outbid(refused.promised));
+        }
+        own.recover(&record);
     }
     // a record of nothing is one, too: others may have it because they have promised something
-    if (own.record().stamp(), own.promised()) == before && summary.is_some() {
+    if position(&own) == before && summary.is_some() {
         return Ok(Taken::In(replica.disk.all_queued(ack)));
     }
     replica.takes_change(record.0.is_tombstone())?;
@@ -87,7 +113,7 @@ pub(crate) fn copied(
     row: &Bytes,
     record: Kept,
 ) -> Result<Vec<Write>, StoreError> {
-    let (summary, mut own) = copy_of(before(replica, row, |_| None)?);
+    let (summary, mut own) = copy_of(replica, row, before(replica, row, |_| None)?);
     let stamp = own.record().stamp();
     replica.steps.hear(record.stamp().step);
     if mutation::is_on(Mutation::CopyObeysPromise) && record.stamp().ballot < own.promised() {
@@ -130,9 +156,9 @@ pub(crate) fn vote(
     row: &Bytes,
 ) -> Result<(Option<Summary>, Acceptor<Kept>), Failure> {
     let own = replica::read(replica, row).map_err(|error| replica::stopping(&error))?;
-    match may_vote(replica, row, None) {
-        true => Ok(copy_of(own.map(Before::from))),
-        false => Err(in_doubt(&replica.cluster)),
+    match may_vote(replica, row) {
+        true => Ok(copy_of(replica, row, own.map(Before::from))),
+        false => Err(in_doubt(replica, row)),
     }
 }
 
@@ -154,9 +180,8 @@ pub(crate) fn raise_promise(
     row: &Bytes,
     bound: Ballot,
 ) -> Result<(), StoreError> {
-    let (summary, own) = copy_of(before(replica, row, |_| None)?);
-    if own.promised() < bound {
-        let own = Acceptor::new(bound, own.record().clone());
+    let (summary, mut own) = copy_of(replica, row, before(replica, row, |_| None)?);
+    if own.promised() < bound && own.prepare(bound).is_ok() {
         drop(store(replica, row, summary, &own, Ack::Written));
     }
     Ok(())
@@ -176,19 +201,29 @@ fn before(
     }
 }
 
-fn copy_of(own: Option<Before>) -> (Option<Summary>, Acceptor<Kept>) {
+fn copy_of(
+    replica: &LocalReplica,
+    row: &Bytes,
+    own: Option<Before>,
+) -> (Option<Summary>, Acceptor<Kept>) {
+    let partition = rows::partition_of_data(row).expect("a data row names its partition");
+    let floor = replica.steps.promised_for_all(replica.cluster.view().last_changed(partition));
     let Some(Before { note, state, summary, .. }) = own else {
-        return (None, Acceptor::new(Ballot::NONE, Kept::nothing()));
+        return (None, Acceptor::new(floor, Kept::nothing()));
     };
-    let promised = match note {
-        Some(Note::Promise(promised)) => promised,
-        Some(Note::Dot(_)) | None => Ballot::NONE,
+    let own = match note {
+        Some(Note::Promise(promised)) => Acceptor::new(promised.max(floor), Kept(state)),
+        Some(Note::Copied(promised)) => Acceptor::with_copy(promised.max(floor), Kept(state)),
+        Some(Note::Dot(_)) | None => Acceptor::new(floor, Kept(state)),
     };
-    (Some(summary), Acceptor::new(promised, Kept(state)))
+    (Some(summary), own)
 }
 
 fn note(own: &Acceptor<Kept>) -> Option<Note> {
     let promised = own.promised();
+    if own.is_copy() && !mutation::is_on(Mutation::CopyIsVote) {
+        return Some(Note::Copied(promised));
+    }
     (promised > own.record().stamp().ballot).then_some(Note::Promise(promised))
 }
 
@@ -213,10 +248,20 @@ fn keeps(replica: &LocalReplica, row: &Bytes) -> Result<(), Failure> {
 }
 
 /// The refusal of an owner whose word does not count. Others may do.
-pub(crate) fn in_doubt(cluster: &Cluster) -> Failure {
+pub(crate) fn in_doubt(replica: &LocalReplica, row: &Bytes) -> Failure {
+    match replica::doubt(replica, row) {
+        Doubt::Unheard => {
+            Failure { detail: replica.lifecycle.recovery.explain(), ..lost_data(replica) }
+        }
+        _ => lost_data(replica),
+    }
+}
+
+/// The refusal of an owner that knows that it has lost data.
+pub(crate) fn lost_data(replica: &LocalReplica) -> Failure {
     let detail = format!(
         "{} has lost some of what it knew of the key, and takes no part until it has heard the others",
-        cluster.id
+        replica.cluster.id
     );
     Failure { retry_after_ms: 100, ..Failure::refused(ErrorCode::Corrupt, detail) }
 }

@@ -39,7 +39,7 @@ const ACCEPTED_LOSS_GAP: u64 = 10 * RevisionFloor::GAP;
 /// This node is the only owner of the key, has lost data, and has not raised the floor yet.
 pub(crate) fn for_key(replica: &LocalReplica, place: &Place) -> Result<u64, Failure> {
     if replica.steps.has_pending_loss() && has_one_owner(&place.view, place.bucket_n()) {
-        return Err(owner::in_doubt(&replica.cluster));
+        return Err(owner::lost_data(replica));
     }
     Ok(replica.buckets.revision_floor())
 }

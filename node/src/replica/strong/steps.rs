@@ -3,9 +3,10 @@
 //! ```text
 //!   meta   steps    u64   present after data loss, until the revision floor accounts for the loss
 //!   meta   rounds   u64   this node has promised no ballot of this round, or of a later one
+//!   meta   round-floor   u64   this node refuses all ballots up to this round, for every key
 //! ```
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use atoll_antientropy::{Actor, Context, ContextToken, Event, TokenError};
 use atoll_paxos::Ballot;
@@ -39,6 +40,10 @@ pub(crate) struct Steps {
     loss: AtomicU64,
     /// Whether the floor was raised for an accepted loss or a restore since this node last lost data.
     is_covered: AtomicBool,
+    /// Stands in for the promises that a rollback may have erased.
+    floor: AtomicU32,
+    /// The highest floor that a peer has reported.
+    peer_floor: AtomicU32,
 }
 
 impl Steps {
@@ -54,6 +59,8 @@ impl Steps {
             rounds: noted(rows::ROUNDS)?.into(),
             loss: noted(rows::STEPS)?.into(),
             is_covered: false.into(),
+            floor: u32::try_from(noted(rows::ROUND_FLOOR)?).unwrap_or(u32::MAX).into(),
+            peer_floor: 0.into(),
         })
     }
 
@@ -105,8 +112,40 @@ impl Steps {
 
     /// At least what this node has promised of a key whose record is damaged.
     pub(crate) fn whatever_was_promised(&self, era: Epoch) -> Ballot {
-        let rounds = *self.rounds.lock();
-        Ballot::after_round(era, u32::try_from(rounds).unwrap_or(u32::MAX))
+        Ballot::after_round(era, self.highest_round())
+    }
+
+    /// Returns a round above which this node has promised no ballot, for any key.
+    pub(crate) fn highest_round(&self) -> u32 {
+        u32::try_from(*self.rounds.lock()).unwrap_or(u32::MAX).max(self.floor())
+    }
+
+    /// Returns the round up to which this node refuses all ballots; 0 if there is none.
+    pub(crate) fn floor(&self) -> u32 {
+        self.floor.load(Ordering::Relaxed)
+    }
+
+    /// Promises a peer's highest round for all keys. Any prepare that counted a promise which this
+    /// node has forgotten also reached one of the peers that it synchronizes with.
+    pub(crate) fn raise_floor(&self, disk: &Disk, round: u32) {
+        if self.floor.fetch_max(round, Ordering::Relaxed) < round {
+            disk.along(meta::write_number(Bytes::from_static(rows::ROUND_FLOOR), round.into()));
+        }
+    }
+
+    /// Records a peer's floor, so that this node proposes no ballot that the peer would refuse.
+    pub(crate) fn hear_floor(&self, round: u32) {
+        self.peer_floor.fetch_max(round, Ordering::Relaxed);
+    }
+
+    /// Returns the promise that holds for every key of this node.
+    pub(crate) fn promised_for_all(&self, era: Epoch) -> Ballot {
+        ballot_after(era, self.floor())
+    }
+
+    /// Returns the highest promise that a peer is known to hold for every key.
+    pub(crate) fn promised_by_peers(&self, era: Epoch) -> Ballot {
+        ballot_after(era, self.peer_floor.load(Ordering::Relaxed))
     }
 
     /// What a client has heard, for its hands: sealed, or anybody could use up all steps there are.
@@ -140,4 +179,8 @@ impl Steps {
         })?;
         Ok(context.iter().map(|known| known.hi).max().unwrap_or(0))
     }
+}
+
+fn ballot_after(era: Epoch, floor: u32) -> Ballot {
+    if floor == 0 { Ballot::NONE } else { Ballot::after_round(era, floor) }
 }

@@ -44,6 +44,8 @@ pub struct Group {
     emptied: BTreeSet<NodeId>,
     running: BTreeMap<NodeId, Running>,
     starts: u64,
+    /// For nodes that start from now on.
+    pub unverified_start: atoll_node::UnverifiedStart,
 }
 
 struct Running {
@@ -83,6 +85,7 @@ impl Group {
             emptied: BTreeSet::new(),
             running: BTreeMap::new(),
             starts: 0,
+            unverified_start: atoll_node::UnverifiedStart::Serve,
         };
         for id in (1..=nodes).map(NodeId) {
             group.stores.insert(id, Arc::new(MemoryStore::new()));
@@ -125,6 +128,7 @@ impl Group {
             collection_period: None,
             scrub_period: SCRUB_PERIOD,
             recovery_delay: atoll_node::RECOVERY_DELAY,
+            unverified_start: self.unverified_start,
             clock_bound: atoll_node::CLOCK_BOUND,
             certificate: Arc::default(),
         };
@@ -150,6 +154,13 @@ impl Group {
             log.close().await; // its tasks are not the node's; the disk is gone, so it writes nothing more
         }
         self.stores[&id].crash(0);
+    }
+
+    /// Cuts a node's power and puts its disk back to a copy, without a trace.
+    pub async fn roll_back(&mut self, id: NodeId, copy: MemoryStore) {
+        self.crash(id).await;
+        self.stores.insert(id, Arc::new(copy));
+        self.marks.insert(id, DurableMark::in_memory());
     }
 
     /// Power loss, and an empty disk in the place of the old one.

@@ -181,7 +181,8 @@ async fn long_replies_that_nobody_waits_for_are_not_read() {
         Reply::Pong(atoll_wire::Pong {
             node: 1,
             start_id: 0,
-            commit: atoll_wire::Commit::default(),
+            fence: 0,
+            round_floor: 0,
             roots: atoll_wire::Roots::default(),
             wall_ms: 1_700_000_000_001,
             buckets: 0,
@@ -226,7 +227,8 @@ async fn a_refused_dial_leaves_nothing_behind() {
         Some(Reply::Pong(atoll_wire::Pong {
             node: 1,
             start_id: 0,
-            commit: atoll_wire::Commit::default(),
+            fence: 0,
+            round_floor: 0,
             roots: atoll_wire::Roots::default(),
             wall_ms: 1_700_000_000_001,
             buckets: 0,

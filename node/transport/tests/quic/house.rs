@@ -17,14 +17,14 @@ use atoll_transport::{
 };
 use atoll_wire::{
     Access, Ack, Backup, BackupPage, Batch, Batched, BucketChange, BucketChanged, BucketId,
-    Buckets, BucketsQuery, Change, Collect, CollectStep, Commit, Compare, CompareRoots, Copy,
-    Covered, Covering, Differing, Doubt, Dump, Dumped, Entries, Envelope, Explain, Explained,
-    FaultList, FaultsReport, FaultsRequest, Fetch, Fetched, Found, Get, Hello, Kind, Lane,
-    LegsQuery, LegsReport, List, Listed, Many, ManyReply, MovesQuery, MovesReport, NodeStatus,
-    PROTOCOL, Ping, Pong, Propose, Proposed, Raft, RaftReply, Recall, Recalled, Receipt,
-    RemainsQuery, Repair, RepairQuery, RepairReport, RepairRun, RepairStarted, Replicate,
-    Replicated, Reply, Request, Role, Roots, Scan, Scanned, StatusQuery, Stored, Transact,
-    Unmatched, ViewQuery, ViewReply, Write,
+    Buckets, BucketsQuery, Change, Collect, CollectStep, Compare, CompareRoots, Copy, Covered,
+    Covering, Differing, Doubt, Dump, Dumped, Entries, Envelope, Explain, Explained, FaultList,
+    FaultsReport, FaultsRequest, Fetch, Fetched, Found, Get, Hello, Kind, Lane, LegsQuery,
+    LegsReport, List, Listed, Many, ManyReply, MovesQuery, MovesReport, NodeStatus, PROTOCOL, Ping,
+    Pong, Propose, Proposed, Raft, RaftReply, Recall, Recalled, Receipt, RemainsQuery, Repair,
+    RepairQuery, RepairReport, RepairRun, RepairStarted, Replicate, Replicated, Reply, Request,
+    Role, Roots, Scan, Scanned, StatusQuery, Stored, Transact, Unmatched, ViewQuery, ViewReply,
+    Write,
     bucket::{Creation, Properties},
 };
 use bytes::Bytes;
@@ -151,7 +151,8 @@ impl Host {
             Request::Ping(_) => Reply::Pong(Pong {
                 node: self.id.0,
                 start_id: 0,
-                commit: Commit::default(),
+                fence: 0,
+                round_floor: 0,
                 roots: Roots::default(),
                 wall_ms: 0,
                 buckets: 0,
@@ -193,12 +194,15 @@ impl Host {
                 rows: Bytes::new(),
             }),
             Request::Replicate(_) => Reply::Replicated(Replicated {
+                fence: 0,
                 durable: true,
                 trace: None,
                 may_be_outdated: false,
                 promised: None,
             }),
             Request::Fetch(fetch) => Reply::Fetched(Fetched {
+                copied: false,
+                fence: 0,
                 known: true,
                 doubt: Doubt::No,
                 trace: None,
@@ -216,9 +220,9 @@ impl Host {
             }
             Request::Dump(_) => Reply::Dumped(Dumped::of(&[], false)),
             Request::Recall(_) => Reply::Recalled(Recalled {
-                vouches: true,
                 elsewhere: false,
-                commit: Commit::default(),
+                start: atoll_wire::Start::default(),
+                round: 0,
             }),
             Request::CompareRoots(compare) => Reply::Differing(Differing { which: compare.roots }),
             Request::Compare(compare) => Reply::Differing(Differing { which: compare.hashes }),
@@ -370,8 +374,7 @@ pub fn envelope(role: Role) -> Envelope {
 pub fn ping() -> Request {
     Request::Ping(Ping {
         node: 9,
-        start_id: 0,
-        commit: Commit::default(),
+        start: atoll_wire::Start::default(),
         roots: Roots::default(),
         buckets: 0,
     })
@@ -451,10 +454,7 @@ pub fn of_kind(kind: Kind) -> Request {
         }
         Kind::Faults => Request::Faults(FaultsRequest { list: None }),
         Kind::Dump => Request::Dump(Dump { partition: 0, hints: false, after: Bytes::new() }),
-        Kind::Recall => {
-            let (found, commit) = (Commit::default(), Commit::default());
-            Request::Recall(Recall { node: 9, start_id: 0, found, commit })
-        }
+        Kind::Recall => Request::Recall(Recall { node: 9, start: atoll_wire::Start::default() }),
         Kind::CompareRoots => {
             Request::CompareRoots(CompareRoots { roots: Bytes::from_static(b"roots") })
         }

@@ -14,8 +14,8 @@ use atoll_transport::{
     memory::{Network, Weather},
 };
 use atoll_wire::{
-    BucketId, Commit, Envelope, Fetch, FrameError, Lane, Ping, Pong, Reply, Request, Role, Roots,
-    Write, limits::OPERATION_TAIL_BYTES_MAX,
+    BucketId, Envelope, Fetch, FrameError, Lane, Ping, Pong, Reply, Request, Role, Roots, Write,
+    limits::OPERATION_TAIL_BYTES_MAX,
 };
 use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout};
@@ -65,7 +65,8 @@ impl Handler for Host {
         let reply = Reply::Pong(Pong {
             node: self.id.0,
             start_id: 0,
-            commit: Commit::default(),
+            fence: 0,
+            round_floor: 0,
             roots: Roots::default(),
             wall_ms: 1_700_000_000_001,
             buckets: 0,
@@ -79,6 +80,8 @@ impl Handler for Host {
             self.done.fetch_add(1, Ordering::SeqCst);
             let state = bytes::Bytes::from_static(b"state");
             Reply::Fetched(atoll_wire::Fetched {
+                copied: false,
+                fence: 0,
                 known: true,
                 doubt: atoll_wire::Doubt::No,
                 trace: None,
@@ -95,8 +98,7 @@ impl Handler for Host {
 fn ping() -> Request {
     Request::Ping(Ping {
         node: 1,
-        start_id: 0,
-        commit: Commit::default(),
+        start: atoll_wire::Start::default(),
         roots: Roots::default(),
         buckets: 0,
     })
@@ -148,7 +150,8 @@ async fn calls_are_answered() {
             Reply::Pong(Pong {
                 node: 2,
                 start_id: 0,
-                commit: Commit::default(),
+                fence: 0,
+                round_floor: 0,
                 roots: Roots::default(),
                 wall_ms: 1_700_000_000_001,
                 buckets: 0,

@@ -6,15 +6,15 @@ use atoll_ring::{Epoch, Level, NodeId, Quorum, QuorumRequest};
 use atoll_wire::{
     Ack, Agreement, Backup, BackupPage, BackupRow, BackupStatus, BackupStep, Batch, Batched,
     BucketChange, BucketChanged, BucketId, Buckets, BucketsQuery, Change, Collect, CollectStep,
-    Collected, Commit, Compare, CompareRoots, Copy, Covered, Covering, Deed, Differing, Doubt,
-    Dump, Dumped, DumpedRow, Effect, Entries, Envelope, ErrorCode, Explain, Explained, Failure,
+    Collected, Compare, CompareRoots, Copy, Covered, Covering, Deed, Differing, Doubt, Dump,
+    Dumped, DumpedRow, Effect, Entries, Envelope, ErrorCode, Explain, Explained, Failure,
     FaultList, FaultsReport, FaultsRequest, Fetch, Fetched, Found, Frame, FrameError, Get, Health,
     Hello, Kind, Lane, LegsQuery, LegsReport, List, Listed, Many, ManyReply, Measured, MovesQuery,
     MovesReport, NodeLegs, NodeStatus, Outcome, PartitionRepair, PeerStatus, Ping, Pong, Propose,
     Proposed, Raft, RaftReply, Recall, Recalled, Receipt, Repair, RepairQuery, RepairReport,
     RepairRun, RepairStarted, Replica, ReplicaReport, Replicate, Replicated, Reply, Request,
-    Returned, Role, Roots, Scan, Scanned, StatusQuery, Step, Stored, StrongWrite, Times, Trace,
-    Transact, Unmatched, ViewQuery, ViewReply, Welcome, Write,
+    Returned, Role, Roots, Scan, Scanned, Start, StatusQuery, Step, Stored, StrongWrite, Times,
+    Trace, Transact, Unmatched, ViewQuery, ViewReply, Welcome, Write,
     bucket::{Alteration, Creation, Properties, Property},
     collection::decode_floors,
     faults::{ClockFault, DiskFault, LinkFault, SeededRng, When},
@@ -468,6 +468,8 @@ fn write_with_tail(
             reading: tail,
         })),
         (Kind::Fetch, FLAG_REPLY) => reply(Reply::Fetched(Fetched {
+            copied: false,
+            fence: 0,
             known: true,
             doubt: Doubt::No,
             trace: None,
@@ -604,15 +606,9 @@ fn request() -> impl Strategy<Value = Request> {
         (lane, option::of(any::<u32>()), option::of(any::<[u8; 16]>()), any::<u16>()).prop_map(
             |(lane, node, cluster, speaks)| Request::Hello(Hello { lane, node, cluster, speaks })
         ),
-        (any::<(u32, u64, u64)>(), commit(), roots()).prop_map(
-            |((node, start_id, buckets), commit, roots)| Request::Ping(Ping {
-                node,
-                start_id,
-                commit,
-                roots,
-                buckets,
-            })
-        ),
+        (any::<(u32, u64)>(), start(), roots()).prop_map(|((node, buckets), start, roots)| {
+            Request::Ping(Ping { node, start, roots, buckets })
+        }),
         (bytes(), bytes(), any::<u16>(), quorum()).prop_map(|(prefix, page, limit, quorum)| {
             Request::List(List { prefix, page, limit, quorum })
         }),
@@ -783,9 +779,8 @@ fn of_repair() -> BoxedStrategy<Request> {
         })),
         option::of(faults())
             .prop_map(|list| Request::Faults(FaultsRequest { list: list.map(Box::new) })),
-        (any::<(u32, u64)>(), commit(), commit()).prop_map(|((node, start_id), found, commit)| {
-            Request::Recall(Recall { node, start_id, found, commit })
-        }),
+        (any::<u32>(), start())
+            .prop_map(|(node, start)| { Request::Recall(Recall { node, start }) }),
         bytes().prop_map(|roots| Request::CompareRoots(CompareRoots { roots })),
         (place(), bytes()).prop_map(|((partition, n, level), hashes)| {
             Request::Compare(Compare { partition, n, level, hashes })
@@ -841,8 +836,8 @@ fn faults() -> BoxedStrategy<FaultList> {
         .boxed()
 }
 
-fn commit() -> impl Strategy<Value = Commit> {
-    any::<(u64, u64)>().prop_map(|(sequence, chain)| Commit { sequence, chain })
+fn start() -> impl Strategy<Value = Start> {
+    any::<(u64, u64)>().prop_map(|(number, id)| Start { number, id })
 }
 
 fn roots() -> impl Strategy<Value = Roots> {
@@ -1027,6 +1022,7 @@ fn status() -> BoxedStrategy<NodeStatus> {
             collection_obstacle: counts[4].to_string(),
             quarantined_ranges: counts[5],
             unheard: vec![ids.1; (counts[0] % 3) as usize],
+            waits_for: vec![ids.0; (counts[1] % 3) as usize],
         })
         .boxed()
 }
@@ -1052,10 +1048,10 @@ fn reply() -> impl Strategy<Value = (Kind, Reply)> {
     let welcome = (any::<u32>(), any::<[u8; 16]>(), select(&Role::ALL[..]), any::<u16>()).prop_map(
         |(node, cluster, role, speaks)| Reply::Welcome(Welcome { node, cluster, role, speaks }),
     );
-    let pong = (any::<(u32, u64, u64)>(), commit(), roots()).prop_map(
-        |((node, start_id, wall_ms), commit, roots)| {
+    let pong = (any::<(u32, u64, u64)>(), any::<(u64, u32)>(), roots()).prop_map(
+        |((node, start_id, wall_ms), (fence, round_floor), roots)| {
             let buckets = wall_ms ^ 1;
-            Reply::Pong(Pong { node, start_id, commit, roots, wall_ms, buckets })
+            Reply::Pong(Pong { node, start_id, fence, round_floor, roots, wall_ms, buckets })
         },
     );
     let fetched = (any::<bool>(), select(&Doubt::ALL[..]), option::of(trace()), bytes()).prop_map(
@@ -1063,6 +1059,8 @@ fn reply() -> impl Strategy<Value = (Kind, Reply)> {
             let longer = state.len() as u32;
             let (same, promised) = (!known, known.then(ballot));
             Reply::Fetched(Fetched {
+                copied: known,
+                fence: longer.into(),
                 known,
                 doubt,
                 trace,
@@ -1077,7 +1075,7 @@ fn reply() -> impl Strategy<Value = (Kind, Reply)> {
     let replicated = (any::<bool>(), option::of(trace()), any::<bool>()).prop_map(
         |(durable, trace, may_be_outdated)| {
             let promised = durable.then(ballot);
-            Reply::Replicated(Replicated { durable, trace, may_be_outdated, promised })
+            Reply::Replicated(Replicated { durable, trace, may_be_outdated, promised, fence: 7 })
         },
     );
     let of = |kind: Kind| move |reply: Reply| (kind, reply);
@@ -1151,8 +1149,8 @@ fn about_buckets() -> BoxedStrategy<(Kind, Reply)> {
 /// What repair answers. Tails are any bytes: what is in them is nothing to a frame.
 fn about_repair() -> BoxedStrategy<(Kind, Reply)> {
     let of = |kind: Kind| move |reply: Reply| (kind, reply);
-    let recalled = (any::<(bool, bool)>(), commit()).prop_map(|((vouches, elsewhere), commit)| {
-        Reply::Recalled(Recalled { vouches, elsewhere, commit })
+    let recalled = (any::<(u32, bool)>(), start()).prop_map(|((round, elsewhere), start)| {
+        Reply::Recalled(Recalled { elsewhere, start, round })
     });
     let differing = || bytes().prop_map(|which| Reply::Differing(Differing { which }));
     prop_oneof![

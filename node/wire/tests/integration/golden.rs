@@ -19,8 +19,8 @@ use atoll_ring::{Epoch, Level, NodeId, Quorum, QuorumRequest};
 use atoll_wire::{
     Ack, Agreement, Ask, Backup, BackupPage, BackupRow, BackupStatus, BackupStep, Batch, Batched,
     BucketChange, BucketChanged, BucketId, Buckets, BucketsQuery, Change, Collect, CollectStep,
-    Collected, Commit, Compare, CompareRoots, Copy, Covered, Covering, Deed, Differing, Doubt,
-    Dump, Dumped, DumpedRow, Effect, Entries, Envelope, ErrorCode, Explain, Explained, Failure,
+    Collected, Compare, CompareRoots, Copy, Covered, Covering, Deed, Differing, Doubt, Dump,
+    Dumped, DumpedRow, Effect, Entries, Envelope, ErrorCode, Explain, Explained, Failure,
     FaultList, FaultsReport, FaultsRequest, Fetch, Fetched, Found, Frame, Get, Health, Hello, Kind,
     Lane, LegsQuery, LegsReport, List, Listed, Many, ManyReply, Measured, MoveReport, MovesQuery,
     MovesReport, NodeLegs, NodeStatus, One, Outcome, Part, PartitionRepair, PeerStatus, Ping, Pong,
@@ -217,8 +217,7 @@ fn requests() -> Vec<Request> {
         }),
         Request::Ping(Ping {
             node: 7,
-            start_id: 200,
-            commit: Commit { sequence: 300, chain: 0x0102_0304_0506_0708 },
+            start: atoll_wire::Start { number: 300, id: 200 },
             roots: Roots { sum: 0x1112_1314_1516_1718, vouched: true, forgotten: 1 << 9 },
             buckets: 0x4142_4344_4546_4748,
         }),
@@ -278,12 +277,7 @@ fn requests() -> Vec<Request> {
             hints: true,
             after: Bytes::from_static(b"the last row"),
         }),
-        Request::Recall(Recall {
-            node: 9,
-            start_id: 202,
-            found: Commit { sequence: 304, chain: 0x5152_5354_5556_5758 },
-            commit: Commit { sequence: 305, chain: 0x6162_6364_6566_6768 },
-        }),
+        Request::Recall(Recall { node: 9, start: atoll_wire::Start { number: 304, id: 202 } }),
         Request::Moves(MovesQuery {}),
         Request::CompareRoots(CompareRoots { roots: Bytes::from_static(b"roots, as they are") }),
         Request::Compare(Compare {
@@ -373,7 +367,8 @@ fn replies() -> Vec<(Kind, Reply)> {
             Reply::Pong(Pong {
                 node: 3,
                 start_id: 201,
-                commit: Commit { sequence: 302, chain: 0x2122_2324_2526_2728 },
+                fence: 302,
+                round_floor: 308,
                 roots: Roots { sum: 0x3132_3334_3536_3738, vouched: true, forgotten: 0 },
                 wall_ms: 1_700_000_000_001,
                 buckets: 0x5152_5354_5556_5758,
@@ -432,6 +427,7 @@ fn replies() -> Vec<(Kind, Reply)> {
         (
             Kind::Replicate,
             Reply::Replicated(Replicated {
+                fence: 309,
                 durable: true,
                 trace: Some(Box::new(trace())),
                 may_be_outdated: true,
@@ -441,6 +437,8 @@ fn replies() -> Vec<(Kind, Reply)> {
         (
             Kind::Fetch,
             Reply::Fetched(Fetched {
+                copied: true,
+                fence: 310,
                 known: true,
                 doubt: Doubt::Forgetful,
                 trace: None,
@@ -457,9 +455,9 @@ fn replies() -> Vec<(Kind, Reply)> {
         (
             Kind::Recall,
             Reply::Recalled(Recalled {
-                vouches: true,
                 elsewhere: true,
-                commit: Commit { sequence: 303, chain: 0x4142_4344_4546_4748 },
+                start: atoll_wire::Start { number: 303, id: 203 },
+                round: 311,
             }),
         ),
         (Kind::Moves, Reply::Moves(moves())),
@@ -825,6 +823,7 @@ fn status() -> NodeStatus {
             },
         ],
         unheard: vec![17],
+        waits_for: vec![19],
         collected: 4100,
         expired: 4200,
         collection_lag_ms: 43_000,

@@ -3,7 +3,10 @@
 use std::{cell::RefCell, collections::BTreeSet, time::Duration};
 
 use atoll_check::Event;
-use atoll_node::storage::{Space, memory::MemoryStore, meta, rows};
+use atoll_node::{
+    UnverifiedStart,
+    storage::{Space, memory::MemoryStore, meta, rows},
+};
 use atoll_ring::NodeId;
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -37,16 +40,28 @@ pub(super) struct Rollback {
 const PUT_BACK_MS: u64 = 1100;
 
 impl Nemesis {
-    /// One disk is an older copy, and its node finds nobody when it starts.
+    /// Puts one disk back to an older copy, or takes its last batches without a trace. The node
+    /// then starts alone, without one peer, or with all of them.
     pub(super) fn restore_one(&mut self, world: &mut World, node: NodeId) -> Option<String> {
-        let copy = self.copies.get(&node)?.copy();
+        let waits = world.cluster.unverified_start == UnverifiedStart::Wait;
+        let copy = match self.copies.get(&node) {
+            Some(copy) if !waits || self.chance.happens(500) => copy.copy(),
+            _ if waits => {
+                let copy = world.cluster.machine(node).store.twin();
+                copy.lose_tail(self.chance.of(&[1, 5, 30, 200]));
+                copy
+            }
+            _ => return None,
+        };
         if !world.leaves_somebody_sure(node) || self.rollback.is_some() {
             return None;
         }
         // what a copy of a removed node is given before it hears of that ends with it: see the known limits
         if !world.cluster.is_member(node)
             || !durable_copies::allows(&world.cluster, &[(node, copy.copy())])
-            || !would_be_noticed(&world.cluster, node, &copy)
+            // nothing is promised for a write that no second owner had acknowledged
+            || !durable_copies::others_hold(&world.cluster, node)
+            || !(waits || is_noticed_by_all(&world.cluster, node, &copy))
         {
             world.figures.forbidden += 1;
             return None;
@@ -56,11 +71,16 @@ impl Nemesis {
         world.excuse_what_is_gone();
         world.forgetful.insert(node, false);
         world.newcomer = Some(node);
-        let others: Vec<NodeId> =
+        let mut others: Vec<NodeId> =
             world.cluster.nodes().into_iter().filter(|other| *other != node).collect();
+        match self.chance.below(3) {
+            0 => others.clear(),
+            1 => others = vec![self.chance.of(&others)],
+            _ => {}
+        }
         self.lasts_a_while(What::Cut(pairs(&[node], &others)));
         self.lasts(PUT_BACK_MS, What::Down(node));
-        Some(format!("{node} is restored in place, and starts alone"))
+        Some(format!("{node} is restored in place, and starts cut off from {others:?}"))
     }
 
     /// Begins to copy all disks: at once, or one after the other.
@@ -155,18 +175,16 @@ impl Nemesis {
     }
 }
 
-/// Whether some other disk tells that this copy of a node's disk is older than the disk it takes the place of. Nodes hear of
-/// each other's commits twice a second, so one that is set back by less does not find out: a known limit, not a fault to look for.
-fn would_be_noticed(cluster: &Cluster, node: NodeId, copy: &MemoryStore) -> bool {
-    let last_commit = |store: &MemoryStore, row: Bytes| {
-        let sealed = store.synced_row(Space::Meta, &row)?;
-        Some(meta::open_commit(&row, &sealed).expect("only records are damaged").sequence)
+/// Returns true if every other node knows of a start that this copy has not seen. With
+/// `unverified_start = "serve"` only such a rollback is safe while some nodes are unreachable.
+fn is_noticed_by_all(cluster: &Cluster, node: NodeId, copy: &MemoryStore) -> bool {
+    let start_id = |store: &MemoryStore, row: Bytes| {
+        let value = meta::open(&row, &store.synced_row(Space::Meta, &row)?).ok()?;
+        Some(value.slice(8..16))
     };
-    let own = |store| last_commit(store, Bytes::from_static(rows::SEQUENCE));
-    let end = own(copy);
-    let others = cluster.nodes().into_iter().filter(|other| *other != node);
-    own(&cluster.machine(node).store) == end
-        || others
-            .map(|other| &cluster.machine(other).store)
-            .any(|store| last_commit(store, rows::peer(node)) > end)
+    let own = |store| start_id(store, Bytes::from_static(rows::START));
+    let latest = own(&cluster.machine(node).store);
+    let mut others = cluster.nodes().into_iter().filter(|other| *other != node);
+    own(copy) != latest
+        && others.all(|other| start_id(&cluster.machine(other).store, rows::peer(node)) == latest)
 }

@@ -5,11 +5,10 @@
 
 use std::time::Duration;
 
-use atoll_antientropy::{Agreed, State};
 use atoll_node::mutation::{self, Mutation};
-use atoll_paxos::{Change, Condition, Home, Memory, Phase, Record, Request as Wish};
+use atoll_paxos::{Condition, Memory, Phase};
 use atoll_ring::Command;
-use atoll_wire::{Effect, ErrorCode, Part, Replicate, Request, Transact, Write};
+use atoll_wire::{Effect, ErrorCode, Part, Request, Transact, Write};
 use bytes::Bytes;
 use tokio::time::sleep;
 
@@ -19,6 +18,7 @@ use crate::{
 };
 
 mod positions;
+mod rollback;
 mod stage;
 
 /// Enough for an owner that has lost its disk to be compared with the others.
@@ -138,33 +138,6 @@ fn one_witness_is_too_few_after_a_lost_disk() {
         stage.cluster.boot_all(&[a, b, c]).await;
         sleep(DOUBT).await;
         stage.get(a, KEY).await.is_err()
-    });
-}
-
-/// An owner forgets its promise, and accepts a change of the former home. Then the record for that promise arrives.
-#[test]
-fn a_forgotten_promise_ends_its_ballot() {
-    check(Mutation::KeepEra, async || {
-        let (mut stage, [a, b, c]) = Stage::start().await;
-        stage.cluster.release_exchange();
-        stage.put(a, "ann", Condition::None).await.expect("up");
-        let ballot = stage.prepare(b, &[b, c]).await;
-        stage.cluster.wipe(c);
-        stage.cluster.boot(c).await;
-        sleep(DOUBT).await;
-        stage.put(a, "ben", Condition::None).await.expect("up");
-
-        let unchanged = Wish::new(1, 0, Condition::None, Change::Put("ann".into()));
-        let (record, _) = Home::default().next(ballot, &Record::default(), &[unchanged], 0);
-        let state = State::of_agreed(Agreed {
-            stamp: record.stamp.to_bytes(),
-            revision: record.revision,
-            operations: record.operations().into(),
-            value: record.value,
-        });
-        let accept = Replicate::durably(KEY.into(), state.encode().into());
-        stage.as_peer(b, c, Request::Replicate(accept)).await;
-        stage.get(c, KEY).await.expect("up") == "ben"
     });
 }
 

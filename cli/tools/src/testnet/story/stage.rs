@@ -179,6 +179,7 @@ async fn own(
         folder: None,
         ephemeral: true,
         allow_faults: story.stage.faults,
+        unverified_start: None,
     };
     let up = atoll_testnet::up(home, launcher, &wish, interrupt.comes(), &mut |_| {}).await;
     Ok(up?.testnet)

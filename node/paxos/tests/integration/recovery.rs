@@ -1,0 +1,388 @@
+//! A randomized model of recovery after a start, for one key whose owners restart on old disks.
+//!
+//! Messages are delayed, reordered and lost, and outlive their senders. A disk may return to any
+//! earlier copy, repeatedly. At most one owner at a time is rolled back and not yet recovered. The
+//! key is an append-only list: every result must extend all results returned before its request.
+
+use std::collections::BTreeMap;
+
+use atoll_paxos::{Acceptor, Ballot, Recovery, Stamp, Stamped};
+use atoll_ring::{Epoch, NodeId, Owners};
+use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
+
+const ERA: Epoch = Epoch(1);
+const STEPS: usize = 600;
+
+/// The rule as implemented, or one deviation from it.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Rule {
+    Wait,
+    /// An owner stops waiting for a minority of peers.
+    Serve,
+    NoRecovery,
+    NoPromiseTransfer,
+    NoFence,
+    TooFewPeers,
+    /// A record that was copied during recovery counts as accepted.
+    CopyIsVote,
+    /// Recovering owners vote as usual, but count only in a quorum that is one larger.
+    LargerQuorum,
+}
+
+#[derive(Clone, Debug, Default)]
+struct List(Stamp, Vec<usize>);
+
+impl Stamped for List {
+    fn stamp(&self) -> Stamp {
+        self.0
+    }
+}
+
+#[derive(Clone)]
+struct Node {
+    disk: Acceptor<List>,
+    copies: Vec<Acceptor<List>>,
+    /// Identifies the process. No part of the protocol compares two of these by age.
+    process: u64,
+    token: u64,
+    tokens: BTreeMap<usize, u64>,
+    token_changes: u64,
+    recovery: Recovery,
+    synchronized: usize,
+}
+
+#[derive(Clone)]
+enum Question {
+    Announce,
+    Fetch,
+    Prepare(Ballot),
+    Accept(List),
+    Read,
+}
+
+#[derive(Clone)]
+struct Vote {
+    from: usize,
+    token: u64,
+    is_recovered: bool,
+    disk: Acceptor<List>,
+}
+
+/// One question to one or all owners, and the votes that have arrived.
+struct Round {
+    node: usize,
+    process: u64,
+    question: Question,
+    token_changes: u64,
+    /// How long the list was known to be when the request began.
+    known: usize,
+    votes: Vec<Vote>,
+    is_over: bool,
+}
+
+enum Message {
+    Question { round: usize, to: usize },
+    Vote { round: usize, vote: Vote },
+}
+
+struct World {
+    rule: Rule,
+    rng: SmallRng,
+    /// The owners, and last a node that only coordinates reads.
+    nodes: Vec<Node>,
+    owners: Vec<NodeId>,
+    rounds: Vec<Round>,
+    /// Messages, and the step at which each arrives.
+    network: Vec<(usize, Message)>,
+    step: usize,
+    rolled_back: Option<usize>,
+    /// The longest list that was returned to a client.
+    decided: Vec<usize>,
+    is_violated: bool,
+}
+
+impl World {
+    fn new(rule: Rule, n: usize, seed: u64) -> World {
+        let owners: Vec<NodeId> = (0..).take(n).map(NodeId).collect();
+        let mut recovery = Recovery::of(owners[0], Owners::One(&owners));
+        owners.iter().for_each(|owner| recovery.copied(*owner));
+        let node = Node {
+            disk: Acceptor::default(),
+            copies: vec![Acceptor::default()],
+            process: 0,
+            token: 0,
+            tokens: (0..n).map(|owner| (owner, 0)).collect(),
+            token_changes: 0,
+            recovery,
+            synchronized: n - 1,
+        };
+        World {
+            rule,
+            rng: SmallRng::seed_from_u64(seed),
+            nodes: vec![node; n + 1],
+            owners,
+            rounds: Vec::new(),
+            network: Vec::new(),
+            step: 0,
+            rolled_back: None,
+            decided: Vec::new(),
+            is_violated: false,
+        }
+    }
+
+    fn majority(&self) -> usize {
+        self.owners.len() / 2 + 1
+    }
+
+    fn is_recovered(&self, node: usize) -> bool {
+        match self.rule {
+            Rule::NoRecovery => true,
+            Rule::Serve | Rule::TooFewPeers => self.nodes[node].synchronized + 1 >= self.majority(),
+            _ => self.nodes[node].recovery.is_over(),
+        }
+    }
+
+    fn send(&mut self, message: Message) {
+        let longest = [2, 2, 2, 2, 10, 60, 2 * STEPS][self.rng.random_range(0..7)];
+        let longest = match &message {
+            // recovery is retried until it succeeds
+            Message::Question { round, .. } | Message::Vote { round, .. }
+                if matches!(self.rounds[*round].question, Question::Announce | Question::Fetch) =>
+            {
+                longest.min(10)
+            }
+            _ => longest,
+        };
+        self.network.push((self.step + self.rng.random_range(1..=longest), message));
+    }
+
+    /// Begins a round. A proposer votes first, and stops if it cannot.
+    fn ask(&mut self, node: usize, question: Question, known: usize, only: Option<usize>) {
+        let is_proposal = matches!(question, Question::Prepare(_) | Question::Accept(_));
+        let Node { process, token_changes, .. } = self.nodes[node];
+        let round = self.rounds.len();
+        let votes = Vec::new();
+        self.rounds.push(Round {
+            node,
+            process,
+            question,
+            token_changes,
+            known,
+            votes,
+            is_over: false,
+        });
+        if is_proposal && node < self.owners.len() && !self.answer(round, node) {
+            return;
+        }
+        for to in 0..self.owners.len() {
+            if only.is_none_or(|only| only == to) && !(is_proposal && to == node) {
+                self.send(Message::Question { round, to });
+            }
+        }
+    }
+
+    /// Lets an owner answer a question. Returns false if it refuses.
+    fn answer(&mut self, round: usize, from: usize) -> bool {
+        let is_recovered = self.is_recovered(from);
+        let may_vote = is_recovered || self.rule == Rule::LargerQuorum;
+        let (node, token) = (&mut self.nodes[from], self.rng.random());
+        let is_answered = match &self.rounds[round].question {
+            Question::Announce => {
+                (node.token, node.token_changes) = (token, node.token_changes + 1);
+                true
+            }
+            Question::Fetch => true,
+            Question::Read => may_vote,
+            Question::Prepare(ballot) => may_vote && node.disk.prepare(*ballot).is_ok(),
+            Question::Accept(list) if may_vote => node.disk.accept(list).is_ok(),
+            Question::Accept(list) => {
+                node.disk.recover(list);
+                false
+            }
+        };
+        if is_answered {
+            let vote = Vote { from, token: node.token, is_recovered, disk: node.disk.clone() };
+            self.send(Message::Vote { round, vote });
+        }
+        is_answered
+    }
+
+    fn observe(&mut self, node: usize, from: usize, token: u64) {
+        let node = &mut self.nodes[node];
+        node.token_changes += u64::from(node.tokens.insert(from, token) != Some(token));
+    }
+
+    fn is_quorum<'a>(&self, votes: impl Iterator<Item = &'a Vote> + Clone) -> bool {
+        votes.clone().count() > self.majority()
+            || votes.filter(|vote| vote.is_recovered).count() >= self.majority()
+    }
+
+    fn count(&mut self, index: usize, vote: Vote) {
+        let Round { node, process, known, is_over, .. } = self.rounds[index];
+        if is_over || self.nodes[node].process != process {
+            return;
+        }
+        let question = self.rounds[index].question.clone();
+        if matches!(question, Question::Announce | Question::Fetch) {
+            return self.synchronize(node, &question, &vote);
+        }
+        self.observe(node, vote.from, vote.token);
+        self.rounds[index].votes.push(vote);
+        let Round { votes, token_changes, .. } = &self.rounds[index];
+        let is_fenced = *token_changes != self.nodes[node].token_changes;
+        if (is_fenced && self.rule != Rule::NoFence) || !self.is_quorum(votes.iter()) {
+            return;
+        }
+        let records = votes.iter().map(|vote| vote.disk.record());
+        let newest = records.max_by_key(|list| list.0).expect("a quorum").clone();
+        let holds = |vote: &&Vote| {
+            vote.disk.record().0 == newest.0
+                && (!vote.disk.is_copy() || self.rule == Rule::CopyIsVote)
+        };
+        match question {
+            Question::Prepare(ballot) => {
+                let list = List(Stamp { ballot, step: 0 }, [newest.1, vec![index]].concat());
+                self.ask(node, Question::Accept(list), known, None);
+            }
+            Question::Accept(list) => self.decide(list.1, known),
+            _ if self.is_quorum(votes.iter().filter(holds)) => self.decide(newest.1, known),
+            _ => self.ask(node, Question::Accept(newest), known, None),
+        }
+        self.rounds[index].is_over = true;
+    }
+
+    fn synchronize(&mut self, index: usize, question: &Question, vote: &Vote) {
+        let node = &mut self.nodes[index];
+        if let Question::Announce = question {
+            let floor = Ballot::after_round(ERA, vote.disk.promised().round);
+            if self.rule != Rule::NoPromiseTransfer && floor.round > 0 {
+                let _ = node.disk.prepare(floor); // refused if more was promised
+            }
+            return self.ask(index, Question::Fetch, 0, Some(vote.from));
+        }
+        node.disk.recover(vote.disk.record());
+        node.recovery.copied(self.owners[vote.from]);
+        node.synchronized += 1;
+        if node.recovery.is_over() && self.rolled_back == Some(index) {
+            self.rolled_back = None;
+        }
+    }
+
+    fn decide(&mut self, list: Vec<usize>, known: usize) {
+        let is_consistent = list.starts_with(&self.decided) || self.decided.starts_with(&list);
+        self.is_violated |= !is_consistent || list.len() < known;
+        if list.len() > self.decided.len() {
+            self.decided = list;
+        }
+    }
+
+    fn restart(&mut self, index: usize, may_roll_back: bool) {
+        let node = &mut self.nodes[index];
+        if may_roll_back && self.rolled_back.is_none_or(|other| other == index) {
+            node.disk = node.copies[self.rng.random_range(0..node.copies.len())].clone();
+            self.rolled_back = Some(index);
+        }
+        (node.process, node.token, node.synchronized) = (self.rng.random(), self.rng.random(), 0);
+        node.tokens.clear();
+        node.recovery = Recovery::of(self.owners[index], Owners::One(&self.owners));
+        for peer in (0..self.owners.len()).filter(|peer| *peer != index) {
+            self.ask(index, Question::Announce, 0, Some(peer));
+        }
+    }
+
+    fn run(mut self, has_rollbacks: bool) -> World {
+        let n = self.owners.len();
+        while self.step < STEPS && !self.is_violated {
+            self.step += 1;
+            let step = self.step;
+            for (_, message) in
+                self.network.extract_if(.., |(at, _)| *at <= step).collect::<Vec<_>>()
+            {
+                match message {
+                    Message::Question { round, to } => drop(self.answer(round, to)),
+                    Message::Vote { round, vote } => self.count(round, vote),
+                }
+            }
+            let (owner, known) = (self.rng.random_range(0..n), self.decided.len());
+            match self.rng.random_range(0..100) {
+                0..3 => self.restart(owner, has_rollbacks),
+                3..5 => {
+                    let node = &mut self.nodes[owner];
+                    node.copies.push(node.disk.clone());
+                }
+                5..17 => {
+                    let node = &self.nodes[owner];
+                    let ballot =
+                        Ballot::above(node.disk.promised(), ERA, self.owners[owner], node.process);
+                    self.ask(owner, Question::Prepare(ballot), known, None);
+                }
+                17..40 => self.ask(n, Question::Read, known, None),
+                // a heartbeat
+                _ => (0..=n).for_each(|node| self.observe(node, owner, self.nodes[owner].token)),
+            }
+        }
+        self
+    }
+}
+
+fn assert_safe(rule: Rule, has_rollbacks: bool) {
+    for n in [3, 5] {
+        let mut decided = 0;
+        for seed in 0..SAFE_SEEDS {
+            let world = World::new(rule, n, seed).run(has_rollbacks);
+            assert!(!world.is_violated, "{rule:?}, N={n}, seed {seed}");
+            decided += world.decided.len() as u64;
+        }
+        assert!(decided > 2 * SAFE_SEEDS, "N={n}: only {decided} writes succeeded");
+    }
+}
+
+fn assert_unsafe(rule: Rule, n: usize) {
+    let seed = (0..UNSAFE_SEEDS).find(|seed| World::new(rule, n, *seed).run(true).is_violated);
+    println!("{rule:?}, N={n}: first violation in seed {seed:?}");
+    assert!(seed.is_some(), "{rule:?}, N={n}: no violation");
+}
+
+const SAFE_SEEDS: u64 = 1500;
+const UNSAFE_SEEDS: u64 = 5000;
+
+#[test]
+fn wait_is_safe_with_rollbacks() {
+    assert_safe(Rule::Wait, true);
+}
+
+#[test]
+fn serve_is_safe_only_without_rollbacks() {
+    assert_safe(Rule::Serve, false);
+    assert_unsafe(Rule::Serve, 3);
+}
+
+#[test]
+fn voting_without_recovery_is_unsafe() {
+    assert_unsafe(Rule::NoRecovery, 3);
+}
+
+#[test]
+fn recovery_without_promises_is_unsafe() {
+    assert_unsafe(Rule::NoPromiseTransfer, 3);
+}
+
+#[test]
+fn counting_a_vote_of_a_previous_process_is_unsafe() {
+    assert_unsafe(Rule::NoFence, 3);
+}
+
+#[test]
+fn recovery_from_two_of_four_peers_is_unsafe() {
+    assert_unsafe(Rule::TooFewPeers, 5);
+}
+
+#[test]
+fn counting_a_copied_record_as_accepted_is_unsafe() {
+    assert_unsafe(Rule::CopyIsVote, 3);
+}
+
+#[test]
+fn larger_quorum_with_recovering_owners_is_unsafe() {
+    assert_unsafe(Rule::LargerQuorum, 3);
+}

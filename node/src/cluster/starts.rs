@@ -1,0 +1,60 @@
+//! The latest known start of each peer, and the peers that have acknowledged this node's start.
+//!
+//! A node may keep its incarnation only if its data directory is from its latest start; see
+//! `membership/startup`. Quorums do not depend on this check.
+//!
+//! ```text
+//!   meta   peer/<node>    number u64 | id u64
+//! ```
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use atoll_ring::NodeId;
+use atoll_wire::Start;
+use parking_lot::Mutex;
+
+use crate::storage::{Space, StoreError, commit::Disk, meta, rows};
+
+/// The starts that this node and its peers have announced to each other.
+pub(crate) struct Starts {
+    disk: Arc<Disk>,
+    latest: Mutex<BTreeMap<NodeId, Start>>,
+    acknowledged: Mutex<BTreeSet<NodeId>>,
+}
+
+impl Starts {
+    /// Loads the stored starts. A corrupt row is skipped: the peer's next ping replaces it.
+    pub(crate) fn open(disk: Arc<Disk>) -> Result<Self, StoreError> {
+        let decode = |(row, value): (bytes::Bytes, _)| {
+            let [number, id] = meta::open_numbers(&row, &value).ok()?;
+            Some((rows::node_of_peer(&row)?, Start { number, id }))
+        };
+        let stored = disk.scan(Space::Meta, rows::PEER, None, usize::MAX)?;
+        let latest = Mutex::new(stored.into_iter().filter_map(decode).collect());
+        Ok(Starts { disk, latest, acknowledged: Mutex::default() })
+    }
+
+    /// Records a peer's start if its number is the highest so far. Returns the previous entry.
+    pub(crate) fn record(&self, peer: NodeId, start: Start) -> Start {
+        let mut latest = self.latest.lock();
+        let previous = latest.get(&peer).copied().unwrap_or_default();
+        if start.number > previous.number {
+            latest.insert(peer, start);
+            self.disk.along(meta::write_numbers(rows::peer(peer), &[start.number, start.id]));
+        }
+        previous
+    }
+
+    /// Records that a peer has answered the announcement of this node's start.
+    pub(crate) fn acknowledge(&self, peer: NodeId) {
+        self.acknowledged.lock().insert(peer);
+    }
+
+    /// Returns true if the peer has answered the announcement of this node's start.
+    pub(crate) fn is_acknowledged_by(&self, peer: NodeId) -> bool {
+        self.acknowledged.lock().contains(&peer)
+    }
+}

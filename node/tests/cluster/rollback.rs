@@ -1,0 +1,230 @@
+//! Disks that are rolled back without a trace, and the cost of assuming that at every start.
+
+use std::time::Duration;
+
+use atoll_node::{
+    HintLimits,
+    UnverifiedStart::{self, Serve, Wait},
+};
+use atoll_paxos::Condition;
+use atoll_ring::NodeId;
+use atoll_wire::{ErrorCode, RepairRun, Request};
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    cluster::{Cluster, With, blind, r, sloppy_r, sloppy_w, values, w},
+    strong::{Strong, put},
+};
+
+const ONE: NodeId = NodeId(1);
+const TWO: NodeId = NodeId(2);
+const THREE: NodeId = NodeId(3);
+
+/// Starts `nodes` nodes that each hold every key. The key `k` is "old" in a strong bucket and in
+/// the default bucket.
+async fn start(nodes: u8, mode: UnverifiedStart) -> (Cluster, Strong) {
+    let mut cluster = Cluster::start_of(nodes.into(), nodes, HintLimits::default()).await;
+    cluster.unverified_start = mode;
+    cluster.release_exchange();
+    let strong = Strong::create(&cluster).await;
+    strong.done(ONE, "k", put("old")).await;
+    cluster.put(ONE, "k", "old", &blind(), &w(nodes)).await.expect("all are up");
+    cluster.settle().await;
+    (cluster, strong)
+}
+
+async fn write_new(cluster: &Cluster, strong: &Strong, acks: u8) {
+    strong.done(ONE, "k", put("new")).await;
+    cluster.put(ONE, "k", "new", &blind(), &w(acks)).await.expect("enough are up");
+}
+
+async fn assert_new(cluster: &Cluster, strong: &Strong, via: NodeId, with: &With) {
+    let (_, value) = strong.get(via, "k").await.expect("a majority is up");
+    assert_eq!(value.as_deref(), Some("new"));
+    assert_eq!(values(&cluster.get(via, "k", with).await.expect("a quorum is up")), ["new", "old"]);
+}
+
+/// Starts the nodes and waits until they are ready, on virtual time.
+async fn boot_until_ready(cluster: &mut Cluster, nodes: &[NodeId]) {
+    cluster.boot_all(nodes).await;
+    for node in nodes {
+        let ready = timeout(Duration::from_secs(3), cluster.node(*node).synchronized());
+        ready.await.expect("the node becomes ready");
+    }
+    sleep(Duration::from_millis(600)).await; // until the peers' next heartbeat
+}
+
+#[tokio::test(start_paused = true)]
+async fn older_copy_does_not_decide_twice_while_the_other_holder_is_away() {
+    let (mut cluster, strong) = start(3, Wait).await;
+    cluster.isolate(THREE);
+    cluster.stop(ONE).await;
+    cluster.crash(ONE);
+    let copy = cluster.backup(ONE);
+    cluster.unverified_start = Serve;
+    boot_until_ready(&mut cluster, &[ONE]).await;
+    cluster.unverified_start = Wait;
+    strong.done(ONE, "seat", put("ann").only_if(Condition::Absent)).await;
+    write_new(&cluster, &strong, 2).await;
+    cluster.crash_all(&[ONE, TWO]);
+    cluster.restore(ONE, &copy);
+    cluster.heal();
+    boot_until_ready(&mut cluster, &[ONE]).await;
+    cluster.settle().await;
+
+    for via in [ONE, THREE] {
+        let bob = strong.change(via, "seat", put("bob").only_if(Condition::Absent)).await;
+        assert_ne!(bob.expect_err("n2 is away").code, ErrorCode::ConditionNotMet);
+        strong.get(via, "k").await.expect_err("n2 is away");
+        cluster.get(via, "k", &r(2)).await.expect_err("n2 is away");
+        cluster
+            .put(via, "sloppy", "v", &blind(), &sloppy_w(2))
+            .await
+            .expect("sloppy requests go on");
+        cluster.get(via, "sloppy", &sloppy_r(2)).await.expect("sloppy requests go on");
+    }
+    assert_eq!(cluster.status(ONE).await.waits_for, [2]);
+    let errors = [strong.get(ONE, "k").await.err(), cluster.get(ONE, "k", &r(2)).await.err()];
+    for detail in errors.map(|error| error.expect("n2 is away").detail) {
+        assert!(detail.contains("waits for n2") && detail.contains("--accept-loss"), "{detail}");
+    }
+
+    boot_until_ready(&mut cluster, &[TWO]).await;
+    assert_eq!(strong.get(THREE, "seat").await.expect("all are up").1.as_deref(), Some("ann"));
+    assert_new(&cluster, &strong, THREE, &r(2)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn restored_copy_that_is_started_twice_shows_no_older_value() {
+    for mode in [Serve, Wait] {
+        let (mut cluster, strong) = start(3, mode).await;
+        cluster.crash(THREE);
+        let copy = cluster.backup(ONE);
+        write_new(&cluster, &strong, 2).await;
+        cluster.crash_all(&[ONE, TWO]);
+        cluster.restore(ONE, &copy);
+        cluster.boot(ONE).await;
+        for number in 0..60 {
+            let key = format!("filler{number}");
+            cluster.put(ONE, &key, "x", &blind(), &sloppy_w(1)).await.expect("it serves alone");
+        }
+        cluster.crash(ONE);
+        cluster.boot(TWO).await;
+        boot_until_ready(&mut cluster, &[ONE]).await;
+        cluster.crash(TWO);
+        boot_until_ready(&mut cluster, &[THREE]).await;
+        if mode == Wait {
+            strong.get(THREE, "k").await.expect_err("n3 waits for n2");
+            boot_until_ready(&mut cluster, &[TWO]).await;
+        }
+        assert_new(&cluster, &strong, THREE, &r(2)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn disk_that_loses_its_last_commits_shows_no_older_value() {
+    for mode in [Serve, Wait] {
+        let (mut cluster, strong) = start(3, mode).await;
+        cluster.isolate(THREE);
+        cluster.settle().await;
+        let copy = cluster.backup(ONE);
+        write_new(&cluster, &strong, 2).await;
+        cluster.crash(ONE);
+        cluster.restore(ONE, &copy);
+        boot_until_ready(&mut cluster, &[ONE]).await;
+        cluster.crash(TWO);
+        cluster.heal();
+        cluster.settle().await;
+        assert_new(&cluster, &strong, THREE, &r(2)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn restarts_need_no_operator_and_no_new_incarnation() {
+    for (nodes, mode) in [1, 2, 3, 5].into_iter().flat_map(|n| [(n, Serve), (n, Wait)]) {
+        let (mut cluster, strong) = start(nodes, mode).await;
+        let (all, majority) = (cluster.up(), nodes / 2 + 1);
+        write_new(&cluster, &strong, majority).await;
+        for group in all.iter().map(|node| vec![*node]).chain([all.clone()]) {
+            cluster.crash_all(&group);
+            boot_until_ready(&mut cluster, &group).await;
+            assert_new(&cluster, &strong, group[0], &r(majority)).await;
+            strong.done(group[0], "k", put("new")).await;
+            assert_eq!(cluster.status(group[0]).await.incarnation, 0);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn recovery_ends_under_continuous_writes() {
+    let (mut cluster, strong) = start(3, Wait).await;
+    for writer in 0..4 {
+        let (client, strong) = (cluster.client(), Strong(strong.0.clone()));
+        tokio::spawn(async move {
+            for number in 0.. {
+                let key = format!("{writer}-{number}");
+                client.put(TWO, &key, "v", &blind(), &w(2)).await.expect("two are up");
+                strong.done(TWO, &format!("hot{writer}"), put(&key)).await;
+            }
+        });
+    }
+    cluster.network.slow(TWO, ONE, Duration::from_millis(5));
+    cluster.crash(ONE);
+    sleep(Duration::from_millis(300)).await;
+    boot_until_ready(&mut cluster, &[ONE]).await;
+    assert!(cluster.node(ONE).is_recovered());
+}
+
+/// With five replicas, three peers are enough for writes that a majority acknowledged.
+#[tokio::test(start_paused = true)]
+async fn replica_that_misses_one_of_four_peers_counts_only_for_majority_writes() {
+    let (mut cluster, strong) = start(5, Wait).await;
+    write_new(&cluster, &strong, 3).await;
+    cluster.settle().await;
+    let copy = cluster.backup(ONE);
+    cluster.split(&[ONE, TWO]);
+    cluster.put(ONE, "weak", "v", &blind(), &w(2)).await.expect("two are connected");
+    cluster.crash_all(&[ONE, TWO]);
+    cluster.restore(ONE, &copy);
+    cluster.heal();
+    boot_until_ready(&mut cluster, &[ONE]).await;
+    cluster.get(THREE, "weak", &r(4)).await.expect_err("only n2 holds the write");
+    cluster.crash(THREE);
+    assert_new(&cluster, &strong, ONE, &r(3)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_node_serves_after_the_operator_accepts_the_loss() {
+    let (mut cluster, strong) = start(3, Wait).await;
+    cluster.crash_all(&[ONE, TWO]);
+    boot_until_ready(&mut cluster, &[ONE]).await;
+    strong.get(ONE, "k").await.expect_err("n1 waits for n2");
+    let accept = Request::RepairRun(RepairRun { partition: None, accept_loss: true });
+    cluster.client().call(ONE, accept, 5000).await.expect("it is up");
+    write_new(&cluster, &strong, 2).await;
+    assert_new(&cluster, &strong, ONE, &r(2)).await;
+    assert_eq!(cluster.status(ONE).await.waits_for, [0; 0]);
+}
+
+/// The next event after a clean stop claims all counters since the previous one. From an older copy
+/// that claim would erase the events of the lost start.
+#[tokio::test(start_paused = true)]
+async fn cleanly_stopped_copy_erases_no_later_write() {
+    for mode in [Serve, Wait] {
+        let (mut cluster, strong) = start(3, mode).await;
+        cluster.stop(ONE).await;
+        cluster.crash_all(&[ONE, THREE]);
+        let copy = cluster.backup(ONE);
+        cluster.boot(ONE).await;
+        cluster.put(ONE, "k", "lost", &blind(), &sloppy_w(2)).await.expect("two are up");
+        cluster.crash_all(&[ONE, TWO]);
+        cluster.restore(ONE, &copy);
+        cluster.clock(ONE).jump(1_770_000_000_000);
+        cluster.boot_all(&[ONE, THREE]).await;
+        cluster.put(ONE, "k", "new", &blind(), &sloppy_w(1)).await.expect("it serves");
+        boot_until_ready(&mut cluster, &[TWO]).await;
+        sleep(Duration::from_secs(90)).await;
+        cluster.assert_whole("k", &["lost", "new", "old"]).await;
+        strong.get(ONE, "k").await.expect("all are up");
+    }
+}
