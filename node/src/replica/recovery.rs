@@ -184,7 +184,8 @@ impl Recovery {
     /// Follows a view change. A recovering partition whose owners changed starts over. While the
     /// view is unconfirmed, so does any changed partition: the node may have owned it before.
     pub(crate) fn follow(&self, before: &View, next: &View) {
-        let is_confirmed = self.cluster.view_confirmation.is_confirmed();
+        let is_confirmed =
+            self.cluster.view_confirmation.is_confirmed() || mutation::is_on(Mutation::TrustView);
         self.update(|partitions| {
             for partition in next.partitions().all() {
                 let previous = partitions.remove(&partition);

@@ -310,6 +310,11 @@ impl<'a> Read<'a> {
                 self.steps.push(self.accept_ourselves(record));
                 continue;
             }
+            if self.strong.cluster.failure_detector.is_down(owner) {
+                // waiting for it would use up the time for the next attempt
+                self.steps.push(Box::pin(async move { (owner, Vote::Refused(Outcome::Down)) }));
+                continue;
+            }
             let (key, state) = (self.place.key.clone(), state.clone());
             let accept = Replicate::durably(key, state);
             let accept = Request::Replicate(accept);

@@ -1,6 +1,6 @@
 //! A randomized model of recovery after a start, for one key whose owners restart on old disks.
 //!
-//! Messages are delayed, reordered and lost, and outlive their senders. A disk may return to any
+//! Messages are delayed and reordered, and outlive their senders. A disk may return to any
 //! earlier copy, repeatedly. At most one owner at a time is rolled back and not yet recovered. The
 //! key is an append-only list: every result must extend all results returned before its request.
 
@@ -95,6 +95,11 @@ struct World {
     /// Messages, and the step at which each arrives.
     network: Vec<(usize, Message)>,
     step: usize,
+    /// How many proposals are slow, and how slow at most. Other messages are slow less often.
+    slow_percent: u32,
+    slow_steps: usize,
+    /// The owner that accepted last. It is the most likely to restart.
+    last_voter: usize,
     rolled_back: Option<usize>,
     /// The longest list that was returned to a client.
     decided: Vec<usize>,
@@ -116,9 +121,13 @@ impl World {
             recovery,
             synchronized: n - 1,
         };
+        let mut rng = SmallRng::seed_from_u64(seed);
         World {
             rule,
-            rng: SmallRng::seed_from_u64(seed),
+            slow_percent: rng.random_range(30..90),
+            slow_steps: rng.random_range(20..200),
+            last_voter: 0,
+            rng,
             nodes: vec![node; n + 1],
             owners,
             rounds: Vec::new(),
@@ -143,16 +152,13 @@ impl World {
     }
 
     fn send(&mut self, message: Message) {
-        let longest = [2, 2, 2, 2, 10, 60, 2 * STEPS][self.rng.random_range(0..7)];
-        let longest = match &message {
-            // recovery is retried until it succeeds
-            Message::Question { round, .. } | Message::Vote { round, .. }
-                if matches!(self.rounds[*round].question, Question::Announce | Question::Fetch) =>
-            {
-                longest.min(10)
-            }
-            _ => longest,
+        let (Message::Question { round, .. } | Message::Vote { round, .. }) = &message;
+        let slow_percent = match (&self.rounds[*round].question, &message) {
+            (Question::Accept(_), Message::Question { .. }) => self.slow_percent,
+            _ => self.slow_percent / 8,
         };
+        let longest =
+            if self.rng.random_range(0..100) < slow_percent { self.slow_steps } else { 2 };
         self.network.push((self.step + self.rng.random_range(1..=longest), message));
     }
 
@@ -201,6 +207,9 @@ impl World {
             }
         };
         if is_answered {
+            if matches!(self.rounds[round].question, Question::Accept(_)) {
+                self.last_voter = from;
+            }
             let vote = Vote { from, token: node.token, is_recovered, disk: node.disk.clone() };
             self.send(Message::Vote { round, vote });
         }
@@ -305,18 +314,19 @@ impl World {
             }
             let (owner, known) = (self.rng.random_range(0..n), self.decided.len());
             match self.rng.random_range(0..100) {
-                0..3 => self.restart(owner, has_rollbacks),
-                3..5 => {
+                0 => self.restart(owner, has_rollbacks),
+                1..4 => self.restart(self.last_voter, has_rollbacks),
+                4 => {
                     let node = &mut self.nodes[owner];
                     node.copies.push(node.disk.clone());
                 }
-                5..17 => {
+                5..13 => {
                     let node = &self.nodes[owner];
                     let ballot =
                         Ballot::above(node.disk.promised(), ERA, self.owners[owner], node.process);
                     self.ask(owner, Question::Prepare(ballot), known, None);
                 }
-                17..40 => self.ask(n, Question::Read, known, None),
+                13..40 => self.ask(n, Question::Read, known, None),
                 // a heartbeat
                 _ => (0..=n).for_each(|node| self.observe(node, owner, self.nodes[owner].token)),
             }
@@ -344,7 +354,7 @@ fn assert_unsafe(rule: Rule, n: usize) {
 }
 
 const SAFE_SEEDS: u64 = 1500;
-const UNSAFE_SEEDS: u64 = 5000;
+const UNSAFE_SEEDS: u64 = 20_000;
 
 #[test]
 fn wait_is_safe_with_rollbacks() {

@@ -68,7 +68,9 @@ fn take(
     is_recovery: bool,
 ) -> Result<Taken, Failure> {
     keeps(replica, row)?;
-    let own = before(replica, row, |part| part.for_join(&record.0));
+    // accepting a copy stores it again, so its value must be read
+    let is_copy = holds_copy(replica, row);
+    let own = before(replica, row, |part| part.for_join(&record.0).filter(|_| !is_copy));
     let (summary, mut own) = copy_of(replica, row, own.map_err(|error| replica::stopping(&error))?);
     let position = |own: &Acceptor<Kept>| (own.record().stamp(), own.promised(), own.is_copy());
     let before = position(&own);
