@@ -8,7 +8,7 @@
 //! and the judges of `atoll-check` read it ([`judge`]). [`mutations`] shows that they would notice, and [`kv679`] is a model of
 //! one key that needs no network.
 //!
-//! A third of the runs use the real storage engine ([`engine_disk`]) and corrupt its files.
+//! A quarter of the runs use the real storage engine ([`engine_disk`]) and corrupt its files.
 //! [`bit_rot`] is a separate scenario that injects only single-bit errors, many per run.
 //!
 //! The same seed gives the same run, to the last message: one thread, a clock that stands still unless everybody waits, and

@@ -325,11 +325,12 @@ fn draw_of_copies(seed: u64, allowed: &[Kind], drawn: &mut Vec<Kind>) {
     }
 }
 
-/// Selects the real storage engine if corruption is among a restricted list of faults. Corruption
-/// of its files then replaces damage to records.
+/// Selects the real storage engine for a quarter of the seeds, and for all seeds if corruption is
+/// among a restricted list of faults. Corruption of its files then replaces damage to records.
 fn draw_engine(seed: u64, settings: &Settings, cluster: &mut Cluster, drawn: &mut Vec<Kind>) {
-    let random = SeededRng::of_seed(SeededRng::of_seed(seed ^ 0xd15c).draw());
-    let is_drawn = settings.kinds != Kind::ALL;
+    let mut random = SeededRng::of_seed(SeededRng::of_seed(seed ^ 0xd15c).draw());
+    let is_drawn =
+        settings.kinds != Kind::ALL || (settings.mutation.is_none() && random.happens(250));
     if is_drawn && settings.kinds.contains(&Kind::Corruption) {
         cluster.use_engine(random);
         drawn.retain(|kind| *kind != Kind::Damage);
