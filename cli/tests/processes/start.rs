@@ -87,7 +87,7 @@ fn old_data_directory_is_refused_and_left_untouched() {
         for command in commands {
             let ran = testnet.run(command);
             assert_eq!(ran.code, 2, "{ran:?}");
-            for words in [found, "supports only format 5", "move the directory away"] {
+            for words in [found, "supports only format 6", "move the directory away"] {
                 assert!(ran.stderr.contains(words), "no {words:?} in {ran:?}");
             }
             assert!(snapshot(&data) == before, "{command:?} modified the directory");
@@ -96,7 +96,7 @@ fn old_data_directory_is_refused_and_left_untouched() {
 
     let identity = data.join("identity");
     fs::remove_file(identity.with_extension("copy")).expect("writable");
-    edit(&identity, "format = 5", "format = 4");
+    edit(&identity, "format = 6", "format = 4");
     assert_refused(&[&run, &restore, &set_aside, &recover], "data format 4");
     for format in 1..=3 {
         fs::write(&identity, format!("format = {format}")).expect("writable");
@@ -113,7 +113,7 @@ fn testnet_with_an_old_data_directory_is_refused_as_a_whole() {
     let testnet = Testnet::up_with_partitions(2, 24_050, 16);
     testnet.ok(&["testnet", "stop", "--all"]);
     fs::remove_file(testnet.folder().join("n1/data/identity.copy")).expect("writable");
-    edit(&testnet.folder().join("n1/data/identity"), "format = 5", "format = 4");
+    edit(&testnet.folder().join("n1/data/identity"), "format = 6", "format = 4");
     fs::remove_dir_all(testnet.folder().join("n2/data")).expect("writable");
     let nodes = || ["n1", "n2"].map(|node| snapshot(&testnet.folder().join(node)));
     let before = nodes();

@@ -32,7 +32,7 @@ use crate::storage::{Space, meta, rows};
 const MAGIC: &[u8; 12] = b"atoll-backup";
 
 /// What this version writes and reads.
-pub const FORMAT: u32 = 2;
+pub const FORMAT: u32 = 3;
 
 /// Bytes of the head before its check.
 const HEAD_BYTES: usize = 52;

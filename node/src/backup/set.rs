@@ -36,7 +36,7 @@ pub const MANIFEST: &str = "backup.toml";
 const VIEW: &str = "view.json";
 
 /// The format of the folder.
-pub const FORMAT: u32 = 2;
+pub const FORMAT: u32 = 3;
 
 /// The beginning of the last line of the manifest.
 const CHECKSUM: &str = "# checksum: ";

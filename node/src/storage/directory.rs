@@ -47,7 +47,7 @@ pub(crate) fn lock(data: &Path) -> io::Result<Option<File>> {
 }
 
 /// The only data directory format that this version reads and writes.
-pub const FORMAT: u32 = 5;
+pub const FORMAT: u32 = 6;
 
 /// An opened data directory. Dropping it lets go of the lock.
 pub struct Directory {

@@ -179,9 +179,9 @@ fn another_format_node_or_content_is_refused() {
     assert!(matches!(open(path, 2, false), Err(DirectoryError::OtherNode { .. })));
     let text = fs::read_to_string(path.join("identity")).expect("there");
     fs::remove_file(path.join("identity.copy")).expect("there");
-    fs::write(path.join("identity"), text.replace("format = 5", "format = 6")).expect("write");
-    let Err(error) = open(path, 1, false) else { panic!("format 6 was accepted") };
-    assert!(error.to_string().contains("data format 6"), "{error}");
+    fs::write(path.join("identity"), text.replace("format = 6", "format = 7")).expect("write");
+    let Err(error) = open(path, 1, false) else { panic!("format 7 was accepted") };
+    assert!(error.to_string().contains("data format 7"), "{error}");
 
     let foreign = tempfile::tempdir().expect("a directory");
     fs::write(foreign.path().join("thesis.txt"), "mine").expect("write");

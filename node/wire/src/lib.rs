@@ -79,4 +79,4 @@ pub const PROTOCOL: u16 = 5;
 
 /// The protocol's name in the TLS handshake. It changes only when neighbours cannot understand each other any more; a peer that
 /// offers no common one is refused there.
-pub const ALPN: &[u8] = b"atoll/3";
+pub const ALPN: &[u8] = b"atoll/4";
