@@ -121,6 +121,8 @@ pub struct Node {
     /// One view is adopted after the other.
     adopting: Semaphore,
     certificate: Arc<CertificateState>,
+    /// The peers to name at a clean stop.
+    witnesses: OnceLock<Vec<NodeId>>,
     /// Set only if fault injection is allowed.
     standing_faults: OnceLock<Arc<StandingFaults>>,
     started: Instant,
@@ -238,6 +240,7 @@ impl Node {
             fair_shares: Arc::default(),
             adopting: Semaphore::new(1),
             certificate: parts.certificate,
+            witnesses: OnceLock::new(),
             standing_faults: OnceLock::new(),
         });
 
@@ -329,13 +332,23 @@ impl Node {
         self.tasks.spawn(repair::exchange::compare_with(self.repair.clone(), other, catch_up));
     }
 
+    /// Chooses the witnesses of a clean stop among the peers that answer now. Call it before the
+    /// transport is closed; otherwise [`Node::stop`] relies on the failure detector.
+    pub async fn prepare_stop(&self) {
+        let candidates = self.replica.lifecycle.recovery.next_witnesses();
+        let _ = self.witnesses.set(startup::answering(&self.replica, &candidates).await);
+    }
+
     /// Stops in order: ends what runs in the background, notes that nothing is missing, and makes no event after that.
     ///
     /// # Errors
     /// The storage failed; then the next start counts as unclean.
     pub async fn stop(&self) -> Result<(), StoreError> {
         self.halt();
-        let write = meta::write(Bytes::from_static(rows::CLEAN), b"1");
+        let witnesses =
+            self.witnesses.get_or_init(|| self.replica.lifecycle.recovery.next_witnesses());
+        let witnesses = postcard::to_stdvec(witnesses).expect("node IDs are plain data");
+        let write = meta::write(Bytes::from_static(rows::CLEAN), &witnesses);
         let settled = self.replica.disk.write(vec![write], Ack::Durable);
         self.replica.disk.close(); // before the await: an event made after the note would not be covered by it
         settled.done().await

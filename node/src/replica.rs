@@ -348,15 +348,19 @@ pub(crate) fn doubt_since_start(
     bucket: BucketId,
 ) -> Doubt {
     let recovery = &replica.lifecycle.recovery;
-    if replica.lifecycle.may_be_outdated() && !mutation::is_on(Mutation::SkipRecovery) {
-        return Doubt::Unheard;
-    }
-    if recovery.is_complete() {
+    let is_outdated =
+        replica.lifecycle.may_be_outdated() && !mutation::is_on(Mutation::SkipRecovery);
+    if recovery.is_complete() && !is_outdated {
         return Doubt::No;
     }
-    let view = replica.cluster.view();
-    match recovery.doubt(partition, view.owners(partition).first(replica.buckets.copies(bucket))) {
-        Doubt::Partial if strong::is_strong(replica, bucket) => Doubt::No,
+    let (view, is_strong) = (replica.cluster.view(), strong::is_strong(replica, bucket));
+    let owners = view.owners(partition).first(replica.buckets.copies(bucket));
+    match recovery.doubt(partition, owners) {
+        _ if is_strong && !replica.lifecycle.has_lost() && recovery.is_witnessed(owners) => {
+            Doubt::No
+        }
+        _ if is_outdated => Doubt::Unheard,
+        Doubt::Partial if is_strong => Doubt::No,
         doubt => doubt,
     }
 }
@@ -537,8 +541,8 @@ pub(crate) struct TakenIn {
     due: Due,
     /// Of a strong key: this was promised, and what came is older.
     outbid: Option<Ballot>,
-    /// Whether this owner's word counts.
-    counts: bool,
+    /// Of a strong key: whether this owner may vote, which includes the check of its view.
+    counts: Option<bool>,
 }
 
 /// Takes in what a replicate brings. The ticket is good when it is as safe as was asked.
@@ -565,7 +569,7 @@ fn take_in(
     if let Some((by, incarnation, counter)) = replicate.event {
         refuse_fenced(replica, &row, &Dot { actor: Actor::new(by, incarnation), counter })?;
     }
-    let (mut outbid, mut counts) = (None, true);
+    let (mut outbid, mut counts) = (None, None);
     let ticket = match replicate.hint_for.map(NodeId) {
         Some(_) if is_strong => {
             let detail = "nobody stands in for the owner of a strong key";
@@ -573,7 +577,7 @@ fn take_in(
         }
         None if is_strong => {
             let taken = owner::accept(replica, &row, Kept(incoming), replicate.ack)?;
-            counts = owner::may_vote(replica, &row); // only now has its record been looked at
+            counts = Some(owner::may_vote(replica, &row)); // only now has its record been looked at
             match taken {
                 owner::Taken::In(ticket) => ticket,
                 owner::Taken::Outbid(promised) => {
@@ -626,7 +630,10 @@ impl TakenIn {
         match outcome {
             Ok(()) => {
                 let durable = ack == Ack::Durable && outbid.is_none();
-                let may_be_outdated = !counts || replica.lifecycle.may_be_outdated();
+                let may_be_outdated = match counts {
+                    Some(counts) if !replica.lifecycle.has_lost() => !counts,
+                    _ => counts == Some(false) || replica.lifecycle.may_be_outdated(),
+                };
                 Reply::Replicated(Replicated {
                     durable,
                     trace: None,

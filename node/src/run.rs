@@ -279,6 +279,7 @@ async fn serve(
     if failure.is_some() {
         tokio::time::sleep(LAST_ANSWERS).await;
     }
+    Scope::Node.around(node.prepare_stop()).await;
     // first, while there is a way to the others; nothing is lost if it is cut short
     let _ = tokio::time::timeout(GOODBYE, log.close()).await;
     quic.close(GOODBYE).await;

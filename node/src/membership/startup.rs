@@ -73,7 +73,9 @@ pub(crate) async fn begin(
         Some(value) => meta::open(row, &value).map(Some),
         None => Ok(None),
     };
-    let clean_before = read(&clean)?.is_some();
+    let clean_stop = read(&clean)?;
+    let clean_before = clean_stop.is_some();
+    let witnesses = clean_stop.and_then(|ids| postcard::from_bytes(&ids).ok()).unwrap_or_default();
     let before = match disk.get(Space::Meta, &starts)? {
         Some(value) => meta::open_number(&starts, &value)?,
         None => 0,
@@ -120,7 +122,16 @@ pub(crate) async fn begin(
     disk.write(writes, Ack::Durable).done().await?;
     let voter = super::identity::kept(disk)?;
     Ok((
-        Began { voter, incarnation, unclean_starts, id, previous, first_counter, is_restored },
+        Began {
+            witnesses,
+            voter,
+            incarnation,
+            unclean_starts,
+            id,
+            previous,
+            first_counter,
+            is_restored,
+        },
         past,
     ))
 }
@@ -276,6 +287,12 @@ async fn learn_buckets(replica: &LocalReplica, others: &[NodeId]) {
     }
 }
 
+/// Returns those of the peers that answer a request now.
+pub(crate) async fn answering(replica: &LocalReplica, peers: &[NodeId]) -> Vec<NodeId> {
+    let query = Request::Buckets(BucketsQuery { have: replica.buckets.digest() });
+    ask_all(&replica.cluster, peers, query).await.into_iter().map(|(peer, _)| peer).collect()
+}
+
 /// Answers a peer's announcement of its start. A peer that was up a moment ago is pinged first,
 /// because a copy of its directory may have been started while it serves.
 ///
@@ -289,6 +306,10 @@ pub(crate) fn answer(
     let recall = move |replica: &LocalReplica| {
         replica.cluster.restart_fence.advance(); // before the promises are read
         let start = replica.cluster.starts.record(peer, asked.start);
+        if replica.lifecycle.recovery.waits() {
+            // a witness must remember the start even if it is idle until a power failure
+            drop(replica.disk.write(Vec::new(), Ack::Durable));
+        }
         Recalled { elsewhere: false, start, round: replica.steps.highest_round() }
     };
     if !replica.cluster.failure_detector.is_up(peer) {

@@ -8,7 +8,7 @@ use std::sync::{
 };
 
 use atoll_antientropy::{Actor, Standing};
-use atoll_ring::Partition;
+use atoll_ring::{NodeId, Partition};
 use atoll_wire::Start;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
@@ -43,6 +43,8 @@ pub(crate) struct Began {
     pub(crate) previous: Start,
     /// The stored voter number, if it is still valid.
     pub(crate) voter: Option<u64>,
+    /// The peers named at the previous clean stop; see [`Recovery`].
+    pub(crate) witnesses: Vec<NodeId>,
     /// All dot counters of this process lie above this.
     pub(crate) first_counter: u64,
     /// The directory was made from a backup, and this is its first start. What is missing somebody has accepted.
@@ -86,7 +88,7 @@ impl Lifecycle {
     ) -> Self {
         Lifecycle {
             start_number: AtomicU64::new(began.previous.number.saturating_add(1)),
-            recovery: Recovery::new(cluster.clone(), unverified_start),
+            recovery: Recovery::new(cluster.clone(), unverified_start, began.witnesses.clone()),
             cluster,
             disk,
             began,

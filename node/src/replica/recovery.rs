@@ -10,7 +10,11 @@
 //! peer's [restart fence](crate::cluster::restart_fence) and returns its promises. Then
 //! `repair/exchange` fetches the records that differ.
 //!
-//! The state is in memory only. Data loss that the node knows of is tracked durably by
+//! A node that waits has one shortcut, for strong keys. At a clean stop it names the peers that are
+//! up as *witnesses*. The directory then holds all of its votes, and no later process can vote
+//! without contacting a witness. If no witness knows of a later start, nothing was rolled back.
+//!
+//! The other state is in memory only. Data loss that the node knows of is tracked durably by
 //! [`super::doubt`], in addition and regardless of [`UnverifiedStart`].
 
 use std::{
@@ -35,6 +39,8 @@ use crate::{
 pub(crate) struct Recovery {
     cluster: Arc<Cluster>,
     mode: UnverifiedStart,
+    /// The witnesses that the previous process named; empty unless it stopped cleanly.
+    witnesses: Vec<NodeId>,
     partitions: Mutex<BTreeMap<Partition, Pending>>,
     /// `partitions` is empty. Spares requests the lock.
     is_complete: AtomicBool,
@@ -68,7 +74,11 @@ impl Pending {
 
 impl Recovery {
     /// Starts the recovery of every partition that the node owns.
-    pub(crate) fn new(cluster: Arc<Cluster>, mode: UnverifiedStart) -> Self {
+    pub(crate) fn new(
+        cluster: Arc<Cluster>,
+        mode: UnverifiedStart,
+        witnesses: Vec<NodeId>,
+    ) -> Self {
         let view = cluster.view();
         let pending = |partition| Some((partition, Pending::of(&view, cluster.id, partition)?));
         let partitions: BTreeMap<_, _> = view.partitions().all().filter_map(pending).collect();
@@ -78,6 +88,7 @@ impl Recovery {
             is_loss_accepted: false.into(),
             cluster,
             mode,
+            witnesses,
         }
     }
 
@@ -85,6 +96,41 @@ impl Recovery {
         let mut partitions = self.partitions.lock();
         change(&mut partitions);
         self.is_complete.store(partitions.is_empty(), Ordering::Release);
+    }
+
+    /// Returns true with `unverified_start = "wait"`.
+    pub(crate) fn waits(&self) -> bool {
+        self.mode == UnverifiedStart::Wait
+    }
+
+    /// Returns true if all witnesses have acknowledged this start. One that knew of a later start
+    /// has made the loss a known one.
+    fn has_heard_witnesses(&self) -> bool {
+        let is_heard = |witness: &NodeId| self.cluster.starts.is_acknowledged_by(*witness);
+        self.waits() && !self.witnesses.is_empty() && self.witnesses.iter().all(is_heard)
+    }
+
+    /// Returns true if the witnesses prove that no vote on a strong key with these owners was lost.
+    /// They must form a majority with this node, so that any recovery includes one of them.
+    pub(crate) fn is_witnessed(&self, owners: Owners<'_>) -> bool {
+        let is_witness =
+            |owner: &&NodeId| **owner == self.cluster.id || self.witnesses.contains(owner);
+        self.has_heard_witnesses()
+            && owners.sets().iter().all(|set| 2 * set.iter().filter(is_witness).count() > set.len())
+    }
+
+    /// Returns the witnesses to name at a clean stop; none if this process is unverified itself.
+    pub(crate) fn next_witnesses(&self) -> Vec<NodeId> {
+        let mut peers = match self.waits()
+            && self.is_complete()
+            && self.cluster.view_confirmation.is_confirmed()
+        {
+            true => self.cluster.others(),
+            false if self.has_heard_witnesses() => self.witnesses.clone(),
+            false => Vec::new(),
+        };
+        peers.retain(|peer| self.cluster.failure_detector.is_up(*peer));
+        peers
     }
 
     /// Returns true if the node may proceed without peers that it cannot reach.

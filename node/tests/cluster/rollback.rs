@@ -94,6 +94,30 @@ async fn older_copy_does_not_decide_twice_while_the_other_holder_is_away() {
     assert_new(&cluster, &strong, THREE, &r(2)).await;
 }
 
+/// Both starts from the copy reach one peer, but only the first reaches the witness of the stop.
+#[tokio::test(start_paused = true)]
+async fn cleanly_stopped_node_votes_if_it_reaches_its_witness() {
+    let (mut cluster, strong) = start(3, Wait).await;
+    cluster.crash(ONE);
+    boot_until_ready(&mut cluster, &[ONE]).await;
+    cluster.isolate(THREE);
+    cluster.settle().await;
+    cluster.stop(ONE).await;
+    cluster.crash(ONE);
+    let copy = cluster.backup(ONE);
+    boot_until_ready(&mut cluster, &[ONE]).await;
+    strong.done(ONE, "seat", put("ann").only_if(Condition::Absent)).await;
+
+    cluster.crash_all(&[ONE, TWO]);
+    cluster.restore(ONE, &copy);
+    cluster.heal();
+    boot_until_ready(&mut cluster, &[ONE]).await;
+    strong.get(THREE, "seat").await.expect_err("the witness is away");
+    cluster.isolate(THREE);
+    boot_until_ready(&mut cluster, &[TWO]).await;
+    assert!(cluster.status(ONE).await.doubt.contains("n2 remembers a start"));
+}
+
 #[tokio::test(start_paused = true)]
 async fn restored_copy_that_is_started_twice_shows_no_older_value() {
     for mode in [Serve, Wait] {
