@@ -163,8 +163,9 @@ async fn follow(log: &Log<'_>, from: &From, format: Format) -> Result<()> {
                 (after, left) = (Some(page.after), left - page.entries.len() as u64);
             }
             Err(error) => {
+                let is_denied = crate::failure::is_access_denied(&error);
                 let failed = unread(error);
-                if failed.exit.is_permanent() {
+                if failed.exit.is_permanent() || is_denied {
                     return Err(failed);
                 }
                 if std::mem::replace(&mut is_live, false) {

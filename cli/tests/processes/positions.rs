@@ -32,11 +32,11 @@ fn fencing_token(testnet: &Testnet) -> u64 {
 }
 
 /// A command that follows a log or a key. It is killed if the test fails.
-struct Follower(Child);
+pub struct Follower(Child);
 
 impl Follower {
     /// Starts the command and waits for its first line of output.
-    fn start(testnet: &Testnet, arguments: &[&str]) -> Follower {
+    pub fn start(testnet: &Testnet, arguments: &[&str]) -> Follower {
         let mut command = testnet.command(&[arguments, &["--bucket", "logs"]].concat());
         let mut child = command.stdout(Stdio::piped()).spawn().expect("the program runs");
         let mut output = BufReader::new(child.stdout.as_mut().expect("piped"));
@@ -44,7 +44,7 @@ impl Follower {
         Follower(child)
     }
 
-    fn exit_code(mut self) -> Option<i32> {
+    pub fn exit_code(mut self) -> Option<i32> {
         until("the follower ends", || self.0.try_wait().expect("our child").is_some());
         self.0.wait().expect("our child").code()
     }

@@ -7,7 +7,10 @@ use std::{
 
 use serde_json::{Value, json};
 
-use crate::testnet::{Ran, Testnet};
+use crate::{
+    positions::Follower,
+    testnet::{Ran, Testnet},
+};
 
 fn text(path: &Path) -> &str {
     path.to_str().expect("the path is UTF-8")
@@ -107,4 +110,29 @@ fn revoke_fails_while_a_node_has_not_applied_it() {
     assert_ne!(testnet.run(&["put", "k", "v", "-w", "all", "--strict"]).code, 0);
     testnet.ok(&["cluster", "renew", text(&testnet.folder()), "n3", "--new-keys"]);
     testnet.until_ok(&["put", "k", "v", "-w", "all", "--strict"]);
+}
+
+#[test]
+fn followers_exit_when_their_access_is_removed() {
+    let testnet = Testnet::up_with_partitions(1, 21_740, 8);
+    let ann = issue(&testnet, "ann");
+    testnet.create_bucket("logs", "strong");
+    testnet.until_ok(&["log", "append", "jobs", "first", "--bucket", "logs"]);
+    testnet.ok(&["put", "key", "value", "--bucket", "logs"]);
+    let follow = || {
+        let commands: [&[&str]; 2] = [&["watch", "key"], &["log", "follow", "jobs"]];
+        let as_ann = |command: &[&str]| {
+            Follower::start(&testnet, &[command, &["--cluster", text(&ann)]].concat())
+        };
+        commands.map(as_ann)
+    };
+
+    let followers = follow();
+    testnet.ok(&["cluster", "ungrant", "@everybody", "write", "*"]);
+    assert_eq!(followers.map(Follower::exit_code), [Some(1); 2]);
+
+    testnet.ok(&["cluster", "grant", "ann", "write", "logs"]);
+    let followers = follow();
+    testnet.ok(&["cluster", "revoke", "ann"]);
+    assert!(followers.map(Follower::exit_code).iter().all(|code| matches!(code, Some(1 | 4))));
 }
