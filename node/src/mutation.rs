@@ -95,6 +95,10 @@ pub enum Mutation {
     SkipRestartFence,
     /// A record that was copied during recovery counts as accepted.
     CopyIsVote,
+    /// A strong record that a new owner receives in a partition move counts as accepted.
+    MovedRecordIsVote,
+    /// A node that stopped cleanly votes without having heard from its witnesses.
+    SkipWitnesses,
     /// What a session has seen is ignored.
     ForgetSession,
     /// A session's increment that is repeated counts again.
@@ -195,7 +199,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All of them.
-    pub const ALL: [Mutation; 91] = [
+    pub const ALL: [Mutation; 93] = [
         Mutation::IgnoreRevocation,
         Mutation::CheckAccessOnce,
         Mutation::SkipAccessBarrier,
@@ -239,6 +243,8 @@ impl Mutation {
         Mutation::SkipPromiseTransfer,
         Mutation::SkipRestartFence,
         Mutation::CopyIsVote,
+        Mutation::MovedRecordIsVote,
+        Mutation::SkipWitnesses,
         Mutation::ForgetSession,
         Mutation::CountTwice,
         Mutation::RemoveUnseen,

@@ -106,7 +106,10 @@ impl Recovery {
     /// Returns true if all witnesses have acknowledged this start. One that knew of a later start
     /// has made the loss a known one.
     fn has_heard_witnesses(&self) -> bool {
-        let is_heard = |witness: &NodeId| self.cluster.starts.is_acknowledged_by(*witness);
+        let is_heard = |witness: &NodeId| {
+            self.cluster.starts.is_acknowledged_by(*witness)
+                || mutation::is_on(Mutation::SkipWitnesses)
+        };
         self.waits() && !self.witnesses.is_empty() && self.witnesses.iter().all(is_heard)
     }
 

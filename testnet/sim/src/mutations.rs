@@ -77,6 +77,8 @@ pub fn word(mutation: Mutation) -> &'static str {
         Mutation::SkipPromiseTransfer => "skip-promise-transfer",
         Mutation::SkipRestartFence => "skip-restart-fence",
         Mutation::CopyIsVote => "copy-is-vote",
+        Mutation::MovedRecordIsVote => "moved-record-is-vote",
+        Mutation::SkipWitnesses => "skip-witnesses",
         Mutation::ForgetSession => "forget-session",
         Mutation::CountTwice => "count-twice",
         Mutation::RemoveUnseen => "remove-unseen",
@@ -204,6 +206,8 @@ pub fn place(mutation: Mutation) -> Where {
         | Mutation::SkipPromiseTransfer
         | Mutation::SkipRestartFence
         | Mutation::CopyIsVote
+        | Mutation::SkipWitnesses
+        | Mutation::MovedRecordIsVote
         | Mutation::RefusedIsNotApplied
         | Mutation::RaiseSince
         | Mutation::OneMajority

@@ -121,7 +121,11 @@ pub(crate) fn copied(
     if mutation::is_on(Mutation::CopyObeysPromise) && record.stamp().ballot < own.promised() {
         return Ok(Vec::new());
     }
-    own.copy(&record);
+    // The source may itself hold the record only as a copy, and the stream does not say so.
+    match mutation::is_on(Mutation::MovedRecordIsVote) {
+        false => own.recover(&record),
+        true => own.copy(&record),
+    }
     if own.record().stamp() == stamp && summary.is_some() {
         return Ok(Vec::new());
     }

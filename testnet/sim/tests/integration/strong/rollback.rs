@@ -131,3 +131,58 @@ fn copied_record_is_not_a_vote() {
         stage.get(b, KEY).await.expect("two are up") == "ben"
     });
 }
+
+/// The same, but a new owner takes the place of the one with the copy before the read.
+#[test]
+fn copied_record_does_not_become_a_vote_in_a_move() {
+    check(Mutation::MovedRecordIsVote, async || {
+        let (mut stage, [a, b, c, d]) = Stage::start().await;
+        stage.put(a, "ann", Condition::None).await.expect("up");
+        stage.lose(&[b, c], is_accept);
+        stage.put(a, "ben", Condition::None).await.expect_err("only the home accepts");
+        stage.lose(&[b, c], |_| false);
+        let ballot = stage.prepare(b, &[b, c]).await;
+        propose_late(&stage, ballot, a, b).await;
+        stage.cluster.crash_all(&[b, c]);
+        stage.cluster.release_exchange();
+        stage.cluster.boot(c).await;
+        stage.cluster.settle().await;
+        stage.begin_move([d, a, b]).await;
+        tokio::time::sleep(std::time::Duration::from_secs(60)).await;
+        let partitions = vec![(stage.partition, stage.cluster.view.epoch())];
+        stage.change_ring(d, atoll_ring::Command::Finish { partitions }).await;
+        assert_eq!(stage.get(d, KEY).await.expect("two are up"), "ben");
+        stage.cluster.boot(b).await;
+        stage.cluster.settle().await;
+        stage.cluster.crash(a);
+        stage.cluster.settle().await;
+        stage.get(b, KEY).await.expect("two are up") == "ben"
+    });
+}
+
+/// A copy made after a clean stop is started for the second time while its witness is down.
+#[test]
+fn cleanly_stopped_node_waits_for_its_witness() {
+    check(Mutation::SkipWitnesses, async || {
+        let (mut stage, [a, b, c]) = Stage::start().await;
+        stage.cluster.unverified_start = UnverifiedStart::Wait;
+        stage.cluster.release_exchange();
+        stage.cluster.crash(a);
+        stage.cluster.boot(a).await;
+        stage.cluster.settle().await;
+        stage.cluster.isolate(c);
+        stage.cluster.settle().await;
+        stage.cluster.stop(a).await;
+        stage.cluster.crash(a);
+        let copy = stage.cluster.backup(a);
+        stage.cluster.boot(a).await;
+        stage.cluster.settle().await;
+        stage.put(a, "ann", Condition::Absent).await.expect("the witness is up");
+        stage.cluster.crash_all(&[a, b]);
+        stage.cluster.restore(a, &copy);
+        stage.cluster.heal();
+        stage.cluster.boot(a).await;
+        stage.cluster.settle().await;
+        stage.put(c, "ben", Condition::Absent).await.is_err()
+    });
+}
