@@ -130,6 +130,12 @@ impl AccessBarrier {
     /// Returns `reply` once the requesting peer has the access state, or a failure if that takes
     /// longer than the request allows.
     pub(crate) async fn release(self, peer: NodeId, request: Envelope, reply: Reply) -> Reply {
+        // A refusal of the peer itself carries no data, and a non-member cannot be sent a push.
+        if let Reply::Failed(failure) = &reply
+            && matches!(failure.code, ErrorCode::NotPermitted | ErrorCode::Removed)
+        {
+            return reply;
+        }
         let pushed = async {
             while self.push(peer, &request).await.is_err() {
                 tokio::time::sleep(RETRY_PAUSE).await;
