@@ -140,8 +140,8 @@ fn frames() -> Entries {
         named(
             "frame-number-overlong",
             header_with("recall.request.bin", |h| {
-                let last = h.pop().expect("a node");
-                h.extend([last | 0x80, 0x80, 0x00]);
+                *h.last_mut().expect("the start ID is last") |= 0x80;
+                h.extend([0x80; 10].into_iter().chain([0x00]));
             }),
         ),
         named("frame-status-of-peers-of-zeros", peers_of_zeros()),

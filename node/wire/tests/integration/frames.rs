@@ -280,7 +280,7 @@ fn a_hostile_header_cannot_take_much_memory() {
     // a status full of peers of five bytes each
     let empty = NodeStatus::default();
     let head = [part(&[0]), postcard::to_stdvec(&empty).expect("in memory")].concat();
-    let head = &head[..head.len() - 6]; // without the count of peers, and what follows them
+    let head = &head[..head.len() - 8]; // without the count of peers, and what follows them
     let peers = (HEADER_BYTES_MAX - head.len() - 3) / 5;
     let header = [head, &varint(peers as u64), &vec![0; peers * 5]].concat();
     let frame = Frame::parse(&raw(Kind::Status, FLAG_REPLY, &header, &[]).into()).expect("a frame");

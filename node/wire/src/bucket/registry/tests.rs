@@ -280,7 +280,7 @@ fn there_is_a_bound() {
     assert_eq!(registry.join(&other), [id]);
     assert_eq!(Registry::decode(&registry.encode(), 3), Ok(registry));
     let many = u32::MAX.to_le_bytes();
-    assert_eq!(Registry::decode(&many, 3), Err(RegistryError::TooMany { count: u32::MAX >> 2 }));
+    assert_eq!(Registry::decode(&many, 3), Err(RegistryError::TooMany { count: u32::MAX >> 3 }));
 }
 
 /// A bucket is made and dropped thousands of times. No id comes twice, each takes 17 bytes, and a node that was away brings none back.
