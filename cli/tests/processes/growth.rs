@@ -82,8 +82,9 @@ fn a_testnet_whose_nodes_the_ring_let_go() {
     let testnet = Testnet::up_with_partitions(5, 27_500, 16);
     testnet.ok(&["put", "k", "kept", "-w", "all"]);
     testnet.ok(&["testnet", "kill", "n5"]);
-    until("nobody hears n5 any more", || {
-        testnet.run(&["cluster", "leave", "--dead", "n5", "--yes", "--wait"]).code == 0
+    // An attempt that ends with an unknown outcome may still remove the node.
+    testnet.until_ran(&["cluster", "leave", "--dead", "n5", "--yes", "--wait"], |ran| {
+        ran.code == 0 || ran.stderr.contains("n5 is no member")
     });
     testnet.ok(&["testnet", "down"]);
     let up = testnet.run(&["testnet", "up"]);

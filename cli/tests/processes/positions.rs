@@ -83,10 +83,12 @@ fn positions_from_before_a_restore_stay_valid_or_are_rejected() {
     // The same effect as a clock that is decades ahead during this restore only.
     restore(&testnet, backup, &["--highest-revision", "3000000000000000"]);
     assert_eq!(read(&testnet, 2).0, LOST, "before the log has grown");
+    // Before the next append, which changes the key: the watcher would be shown its new state.
+    assert_eq!(watcher.exit_code(), Some(LOST));
     let offsets = ["a", "b", "c"].map(|value| append(&testnet, value));
     assert_eq!(read(&testnet, 2).0, LOST, "after the log has grown");
     assert_eq!(read(&testnet, 1), (0, "a b c".into()));
-    assert_eq!((follower.exit_code(), watcher.exit_code()), (Some(LOST), Some(LOST)));
+    assert_eq!(follower.exit_code(), Some(LOST));
     let second_token = fencing_token(&testnet);
     assert!(second_token > token && offsets[0] > 3_000_000_000_000_000);
 
