@@ -266,8 +266,12 @@ impl GuardedStore {
     /// identical range is superseded, so that a repair in progress does not release it.
     pub(crate) fn quarantine(&self, rows: RowRange, loss: Loss) -> Result<(), StoreError> {
         self.update(|state| {
-            let same = state.ranges.extract_if(.., |_, it| it.rows == rows && it.loss == loss);
-            let mut writes: Vec<Write> = same.map(|(id, _)| removal(rows::range(id))).collect();
+            let mut writes = Vec::new();
+            state.ranges.retain(|id, range| {
+                let is_same = range.rows == rows && range.loss == loss;
+                writes.extend(is_same.then(|| removal(rows::range(*id))));
+                !is_same
+            });
             writes.push(state.insert(rows, loss, None));
             writes
         })
@@ -404,9 +408,11 @@ pub(crate) fn range_without_digests(row: &Bytes, sealed: &Bytes) -> Result<Bytes
 
 /// Removes the `damage/` rows from one copy of the metadata and returns their ranges.
 fn take_reports(side: &mut Side) -> BTreeMap<Bytes, Option<RowRange>> {
-    let reports = side.rows.extract_if(.., |row, _| row.starts_with(rows::DAMAGE));
+    let is_report = |(row, _): &(Bytes, _)| row.starts_with(rows::DAMAGE);
+    let (reports, others) = std::mem::take(&mut side.rows).into_iter().partition(is_report);
+    side.rows = others;
     let range = |row: &Bytes, sealed| postcard::from_bytes(&meta::open(row, &sealed).ok()?).ok();
-    reports.map(|(row, sealed)| (row.clone(), range(&row, sealed))).collect()
+    reports.into_iter().map(|(row, sealed)| (row.clone(), range(&row, sealed))).collect()
 }
 
 fn removal(row: Bytes) -> Write {

@@ -85,10 +85,12 @@ impl EngineDisk {
     /// Creates an empty disk. Memtables and WAL segments are so small that a run flushes,
     /// compacts and recycles files many times.
     pub fn new(model: Arc<MemoryStore>, mut random: SeededRng) -> EngineDisk {
-        let mut settings = Settings::default();
-        settings.memtable_bytes = random.of(&[2 << 10, 6 << 10, 16 << 10]);
-        settings.segment_bytes = random.of(&[8 << 10, 32 << 10]);
-        settings.has_threads = false;
+        let settings = Settings {
+            memtable_bytes: random.of(&[2 << 10, 6 << 10, 16 << 10]),
+            segment_bytes: random.of(&[8 << 10, 32 << 10]),
+            has_threads: false,
+            ..Settings::default()
+        };
         let (fs, violations) = Default::default();
         EngineDisk {
             fs,
