@@ -72,8 +72,9 @@ impl Nemesis {
         }
         corrupt.next_check = Instant::now() + CHECK_INTERVAL;
         let (cluster, node) = (&mut world.cluster, corrupt.node);
-        if let Some(disk) = cluster.machine(node).engine.as_ref().filter(|_| !cluster.is_gone(node))
-        {
+        // A node that has left the ring never repairs its files, and nothing depends on them.
+        let has_left = cluster.is_gone(node) || !(cluster.is_member(node) || cluster.is_up(node));
+        if let Some(disk) = cluster.machine(node).engine.as_ref().filter(|_| !has_left) {
             let Some(status) = cluster.status(node) else { return };
             if !disk.inspect(None).is_clean() {
                 if !std::mem::replace(&mut corrupt.is_scrubbed, true) {
