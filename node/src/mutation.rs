@@ -99,6 +99,8 @@ pub enum Mutation {
     MovedRecordIsVote,
     /// A node that stopped cleanly votes without having heard from its witnesses.
     SkipWitnesses,
+    /// A transaction places its intents although its anchor is damaged on a majority.
+    AnchorAtDamagedKey,
     /// What a session has seen is ignored.
     ForgetSession,
     /// A session's increment that is repeated counts again.
@@ -199,7 +201,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All of them.
-    pub const ALL: [Mutation; 93] = [
+    pub const ALL: [Mutation; 94] = [
         Mutation::IgnoreRevocation,
         Mutation::CheckAccessOnce,
         Mutation::SkipAccessBarrier,
@@ -245,6 +247,7 @@ impl Mutation {
         Mutation::CopyIsVote,
         Mutation::MovedRecordIsVote,
         Mutation::SkipWitnesses,
+        Mutation::AnchorAtDamagedKey,
         Mutation::ForgetSession,
         Mutation::CountTwice,
         Mutation::RemoveUnseen,

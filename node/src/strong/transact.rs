@@ -91,6 +91,11 @@ async fn try_transact(
     let transaction = Transaction { id, since, due: Due { traced: Traced::No, ..due } };
 
     let (anchor, others) = parts.split_first().expect("it was checked");
+    if !others.is_empty() && !mutation::is_on(Mutation::AnchorAtDamagedKey) {
+        let effect = if tried { Effect::Unknown } else { Effect::NotApplied };
+        let checked = check_anchor(strong, &anchor.key, transaction.due).await;
+        checked.map_err(|failure| Failure { effect, ..of_key(&anchor.key, failure) })?;
+    }
     let (placed, failure) = transaction.place(strong, anchor, others).await;
     let keys: Vec<Bytes> = others.iter().map(|part| part.key.clone()).collect();
     let free = |keys: Vec<Bytes>| {
@@ -138,6 +143,22 @@ async fn try_transact(
         }
         Err(unsure) => Err(Failure { effect: Effect::Unknown, ..unsure }),
     }
+}
+
+/// Fails if the anchor is damaged on a majority of its owners. Such an anchor can neither commit
+/// nor abort, so the transaction's intents would block its other keys. The owners are asked only if
+/// the local record is damaged.
+async fn check_anchor(strong: &Arc<Strong>, key: &Bytes, due: Due) -> Result<(), Failure> {
+    let is_damaged_here = async {
+        let place = Place::of(&strong.replica, due.bucket, key.clone())?;
+        let is_owner = place.owners(place.bucket_n()).contains(strong.cluster.id);
+        let is_unusable = is_owner && owner::vote(&strong.replica, &place.row).is_err();
+        Ok::<_, Failure>(is_unusable && strong.replica.quarantine.covers(&place.row))
+    };
+    if strong.cluster.scope_of(due.bucket, key).around(is_damaged_here).await? {
+        Box::pin(read::agreed(strong, key.clone(), due)).await?;
+    }
+    Ok(())
 }
 
 fn is_aborted(failure: &Failure) -> bool {

@@ -106,7 +106,12 @@ pub(super) async fn write(
         }
     }
     let failure = last.unwrap_or_else(|| {
-        let detail = format!("no owner of the key can be reached from {}", strong.cluster.id);
+        let me = strong.cluster.id;
+        if strong.replica.quarantine.covers(&place.row) {
+            let detail = format!("the key is damaged on {me}, and no other owner can change it");
+            return Failure::refused(ErrorCode::Corrupt, detail);
+        }
+        let detail = format!("no owner of the key can be reached from {me}");
         Failure::refused(ErrorCode::NoOwnerReachable, detail)
     });
     Err(as_tried(failure, request.write.tried))

@@ -79,6 +79,7 @@ pub fn word(mutation: Mutation) -> &'static str {
         Mutation::CopyIsVote => "copy-is-vote",
         Mutation::MovedRecordIsVote => "moved-record-is-vote",
         Mutation::SkipWitnesses => "skip-witnesses",
+        Mutation::AnchorAtDamagedKey => "anchor-at-damaged-key",
         Mutation::ForgetSession => "forget-session",
         Mutation::CountTwice => "count-twice",
         Mutation::RemoveUnseen => "remove-unseen",
@@ -207,6 +208,7 @@ pub fn place(mutation: Mutation) -> Where {
         | Mutation::SkipRestartFence
         | Mutation::CopyIsVote
         | Mutation::SkipWitnesses
+        | Mutation::AnchorAtDamagedKey
         | Mutation::MovedRecordIsVote
         | Mutation::RefusedIsNotApplied
         | Mutation::RaiseSince

@@ -165,3 +165,28 @@ fn an_anchor_keeps_a_commit_until_all_keys_know() {
         stage.get(b, &other).await.expect("up") == "ann"
     });
 }
+
+#[test]
+fn transaction_with_a_damaged_first_key_does_not_block_its_other_keys() {
+    check(Mutation::AnchorAtDamagedKey, async || {
+        let (stage, nodes @ [a, _, _]) = Stage::start().await;
+        stage.put(a, "ann", Condition::None).await.expect("up");
+        stage.cluster.settle().await;
+        for node in nodes {
+            let store = stage.cluster.store(node);
+            assert!(store.damage(atoll_node::storage::Space::Data, &stage.bucket.row(KEY)));
+        }
+        let parts = [KEY, "intact"].map(|key| Part {
+            key: Bytes::copy_from_slice(key.as_bytes()),
+            condition: Condition::None,
+            token: 0,
+            operation: put("ben").encode().into(),
+        });
+        let transact = Request::Transact(Transact::of(Bytes::new(), false, &parts));
+        stage.ask(a, transact).await.expect_err("the first key is lost");
+        stage.cluster.settle().await;
+        let failure = stage.put(a, "ben", Condition::None).await.expect_err("the key is lost");
+        assert_eq!(failure.code, ErrorCode::Corrupt, "{failure}");
+        stage.get(a, "intact").await.is_ok()
+    });
+}
