@@ -4,7 +4,7 @@
 //! and how to keep it) nothing is added; otherwise `advice` knows. The table at the end goes over every code.
 
 use atoll_client::{Effect, ErrorCode, Failure, NodeId, Outcome, Receipt, RequestError};
-use atoll_transport::{CloseReason, DialError, peers::NOT_YET};
+use atoll_transport::peers::NOT_YET;
 
 use crate::{
     exit::{Exit, Failed},
@@ -37,17 +37,6 @@ pub fn failure(asked: Asked, error: &RequestError) -> Failed {
 /// The same for a question, which changes nothing.
 pub fn unanswered(error: RequestError) -> Failed {
     failure(Asked::Read, &error)
-}
-
-/// Returns true if the request failed because the user's grant or certificate was removed.
-pub fn is_access_denied(error: &RequestError) -> bool {
-    let revocations = [DialError::Revoked.to_string(), CloseReason::Revoked.to_string()];
-    match error {
-        RequestError::Unreachable { tried } => {
-            tried.iter().any(|(_, why)| revocations.iter().any(|text| why.contains(text)))
-        }
-        other => other.code() == Some(ErrorCode::NotPermitted),
-    }
 }
 
 /// What a failed write has left behind.

@@ -163,7 +163,7 @@ async fn follow(log: &Log<'_>, from: &From, format: Format) -> Result<()> {
                 (after, left) = (Some(page.after), left - page.entries.len() as u64);
             }
             Err(error) => {
-                let is_denied = crate::failure::is_access_denied(&error);
+                let is_denied = error.is_access_denied();
                 let failed = unread(error);
                 if failed.exit.is_permanent() || is_denied {
                     return Err(failed);

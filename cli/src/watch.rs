@@ -99,7 +99,7 @@ pub async fn run(args: Args, cluster: Option<&str>, format: Format) -> Result<()
             }
             Err(error) => {
                 let failed = receipt::failure(Asked::ReadAgreed, error);
-                if failed.exit.is_permanent() || crate::failure::is_access_denied(error) {
+                if failed.exit.is_permanent() || error.is_access_denied() {
                     return Err(failed);
                 }
                 if was_live {

@@ -131,6 +131,18 @@ impl RequestError {
         }
     }
 
+    /// Returns true if the user lacks a grant or the certificate was revoked. A retry cannot succeed.
+    pub fn is_access_denied(&self) -> bool {
+        use atoll_transport::{CloseReason, DialError};
+        let revocations = [DialError::Revoked.to_string(), CloseReason::Revoked.to_string()];
+        match self {
+            RequestError::Unreachable { tried } => {
+                tried.iter().any(|(_, why)| revocations.iter().any(|text| why.contains(text)))
+            }
+            other => other.code() == Some(ErrorCode::NotPermitted),
+        }
+    }
+
     /// The kind of the error in one or two words: the cluster's own word if it answered.
     pub fn word(&self) -> &'static str {
         match self {

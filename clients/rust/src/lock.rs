@@ -357,12 +357,10 @@ fn is_other_revision(error: &RequestError) -> bool {
 fn is_final(error: &RequestError) -> bool {
     match error {
         RequestError::Bucket(_) | RequestError::Limit(_) | RequestError::Quorum(_) => true,
+        _ if error.is_access_denied() => true,
         RequestError::Failed(failure) => matches!(
             failure.code,
-            ErrorCode::WrongKind
-                | ErrorCode::NotPermitted
-                | ErrorCode::KeyLength
-                | ErrorCode::BucketDropped
+            ErrorCode::WrongKind | ErrorCode::KeyLength | ErrorCode::BucketDropped
         ),
         _ => false,
     }
