@@ -239,6 +239,11 @@ impl Testnet {
         for node in self.everybody() {
             files::remove(node.folder())?;
         }
+        for file in fs::read_dir(&self.folder).into_iter().flatten().flatten() {
+            if RECORD_PREFIXES.iter().any(|it| file.file_name().to_string_lossy().starts_with(it)) {
+                files::remove(&file.path())?;
+            }
+        }
         // what says that it exists goes last
         for file in FILES {
             files::remove(&self.folder.join(file))?;
@@ -254,7 +259,10 @@ impl Testnet {
     }
 }
 
-/// Everything in the folder beside the nodes.
+/// Files that `cluster revoke`, `ungrant` and `restore` leave in the folder, by their prefixes.
+const RECORD_PREFIXES: [&str; 2] = ["removed-access-", "revision-floor-"];
+
+/// Everything else in the folder beside the nodes.
 const FILES: [&str; 13] = [
     crate::door::FOLDER,
     atoll_gateway::tokens::FILE,
