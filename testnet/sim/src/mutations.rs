@@ -208,6 +208,8 @@ pub fn place(mutation: Mutation) -> Where {
         | Mutation::SkipRestartFence
         | Mutation::CopyIsVote
         | Mutation::SkipWitnesses
+        | Mutation::TrustCopy
+        | Mutation::IgnoreMemory
         | Mutation::AnchorAtDamagedKey
         | Mutation::MovedRecordIsVote
         | Mutation::RefusedIsNotApplied
@@ -222,7 +224,6 @@ pub fn place(mutation: Mutation) -> Where {
         | Mutation::CopyObeysPromise
         | Mutation::ForgetOutcomeEarly
         | Mutation::TrustView => Where::Story,
-        Mutation::TrustCopy | Mutation::IgnoreMemory => Where::With(Kind::Restored),
         Mutation::SameCounters => Where::With(Kind::Rollback),
         Mutation::TwoProcesses => Where::With(Kind::Twin),
         Mutation::ForgetLease
@@ -292,10 +293,7 @@ pub fn look_for(mutation: Mutation, jobs: usize) -> io::Result<Option<String>> {
     let mut command = Command::new(env::current_exe()?);
     command.args(["--mutation", word(mutation), "--jobs", &jobs.to_string(), "--until-broken"]);
     let seeds = match mutation {
-        Mutation::KeepOutline
-        | Mutation::EmptyIsTruth
-        | Mutation::ReadUnfinished
-        | Mutation::CountJoining => MORE_SEEDS,
+        Mutation::KeepOutline | Mutation::EmptyIsTruth | Mutation::ReadUnfinished => MORE_SEEDS,
         Mutation::IgnoreOwnPromise | Mutation::VoteAsBefore => MANY_SEEDS,
         Mutation::EnterEmpty => RAREST_SEEDS,
         _ => SEEDS,

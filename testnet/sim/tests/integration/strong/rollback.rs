@@ -186,3 +186,35 @@ fn cleanly_stopped_node_waits_for_its_witness() {
         stage.put(c, "ben", Condition::Absent).await.is_err()
     });
 }
+
+/// A node starts from an older, cleanly stopped copy, with or without its peers. Under its old
+/// incarnation, its next event would claim the counters of the lost start and erase that write.
+#[test]
+fn older_copy_does_not_keep_its_incarnation() {
+    use crate::cluster::{Cluster, blind, r, sloppy_w, values, w};
+    for (bug, is_alone) in [(Mutation::TrustCopy, true), (Mutation::IgnoreMemory, false)] {
+        check(bug, async || {
+            let (mut cluster, node) = (Cluster::start(3).await, NodeId(1));
+            cluster.put(node, "k", "old", &blind(), &w(3)).await.expect("all are up");
+            cluster.stop(node).await;
+            cluster.crash(node);
+            let copy = cluster.backup(node);
+            cluster.boot(node).await;
+            cluster.settle().await;
+            cluster.put(node, "k", "lost", &blind(), &w(3)).await.expect("all are up");
+            cluster.crash(node);
+            cluster.restore(node, &copy);
+            cluster.clock(node).jump(1_770_000_000_000);
+            if is_alone {
+                cluster.isolate(node);
+            }
+            cluster.boot(node).await;
+            cluster.put(node, "k", "new", &blind(), &sloppy_w(1)).await.expect("it serves");
+            cluster.heal();
+            cluster.release_exchange();
+            tokio::time::sleep(super::DOUBT).await;
+            let found = cluster.get(NodeId(2), "k", &r(3)).await.expect("all are up");
+            values(&found) == ["lost", "new", "old"]
+        });
+    }
+}
